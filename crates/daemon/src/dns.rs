@@ -37,12 +37,12 @@ use crate::base::config::{DnsOptions, HostOptions};
 use crate::base::random;
 use crate::base::task::{Task, Tasks};
 use crate::cluster::driver::NamesReader;
-use feed::{Feed, News};
+use feed::{Feed, ServerCommand};
 pub(crate) use screen::{Hooks, LookupObserver, Release, Screen};
 
 /// The capacity of the queue of listener changes for the TCP task.
-const PLACES_MAX: usize = 2 * listen_address::EXPOSED_MAX + 8;
-/// How a container's attachment waits for the server to listen on a new address.
+const LISTENER_CHANGES_MAX: usize = 2 * listen_address::EXPOSED_MAX + 8;
+/// How often, and at what interval, an attachment polls for the server to listen on a new address.
 const LISTEN_POLLS: u32 = 500;
 const LISTEN_POLL_PERIOD: Duration = Duration::from_millis(10);
 
@@ -57,10 +57,11 @@ impl Sockets {
     /// Binds both sockets to an address.
     fn bind(address: SocketAddr) -> anyhow::Result<Self> {
         let remedy = "another --dns-listen-address, or --no-dns";
-        let unbound =
+        let explain =
             |error: anyhow::Error| crate::base::net::bind_error(error, address.port(), remedy);
-        let datagrams = ServerSocket::bind(address).map_err(|error| unbound(error.into()))?;
-        let streams = listener(datagrams.local_address()).map_err(unbound)?;
+
+        let datagrams = ServerSocket::bind(address).map_err(|error| explain(error.into()))?;
+        let streams = listener(datagrams.local_address()).map_err(explain)?;
         Ok(Self { datagrams, streams })
     }
 
@@ -83,11 +84,13 @@ impl Sockets {
 }
 
 fn listener(address: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
-    let streams = linux::socket::inherited::take_tcp(address).map(|socket| Ok(socket.into()));
-    let streams = streams.unwrap_or_else(|| std::net::TcpListener::bind(address));
-    let streams = streams.with_context(|| format!("TCP {address}"))?;
-    streams.set_nonblocking(true).context("TCP")?;
-    Ok(streams)
+    let inherited = linux::socket::inherited::take_tcp(address);
+    let listener = match inherited {
+        Some(socket) => socket.into(),
+        None => std::net::TcpListener::bind(address).with_context(|| format!("TCP {address}"))?,
+    };
+    listener.set_nonblocking(true).context("TCP")?;
+    Ok(listener)
 }
 
 /// Returns whether a bind failed because no interface has the address.
@@ -100,11 +103,11 @@ fn is_absent(error: &anyhow::Error) -> bool {
 
 /// The state that the DNS server publishes to other threads.
 #[derive(Debug, Clone, Default)]
-struct Shown {
+struct PublishedState {
     /// The listen address; `None` while the server cannot listen.
     address: Option<SocketAddr>,
     /// The address that containers use if the server listens on all addresses.
-    inside: Option<IpAddr>,
+    container_address: Option<IpAddr>,
     /// The server's addresses in the Weft network, beginning with the preferred one.
     network: Vec<IpAddr>,
     /// The addresses of Weft's bridge on which the server has tried to listen.
@@ -114,14 +117,14 @@ struct Shown {
     /// Those of them that are dead.
     dead: Vec<SocketAddr>,
     /// Why the server cannot listen.
-    trouble: Option<String>,
+    listen_error: Option<String>,
     /// Why there is no upstream resolver.
     no_upstream: Option<String>,
     /// Why systemd-resolved does not send queries to the server.
     host_resolver_error: Option<String>,
 }
 
-type Shared = Arc<Mutex<Shown>>;
+type Shared = Arc<Mutex<PublishedState>>;
 
 /// The state of the DNS server.
 #[derive(Debug, Clone, Default)]
@@ -142,7 +145,7 @@ pub struct ServerStatus {
 
 /// The query counters.
 #[derive(Debug, Default)]
-struct Tally {
+struct QueryCounters {
     /// Queries answered from the name table.
     answered: AtomicU64,
     /// Queries forwarded to an upstream resolver.
@@ -151,8 +154,8 @@ struct Tally {
     waiting: AtomicU64,
 }
 
-fn change_shown(shown: &Shared, change: impl FnOnce(&mut Shown)) {
-    change(&mut shown.lock().unwrap_or_else(PoisonError::into_inner));
+fn update_published(published: &Shared, change: impl FnOnce(&mut PublishedState)) {
+    change(&mut published.lock().unwrap_or_else(PoisonError::into_inner));
 }
 
 /// A handle to the DNS server, for sending it name changes and reading its status.
@@ -161,17 +164,17 @@ pub struct Dns {
     options: Arc<DnsOptions>,
     ipv6_prefix: Option<Ipv6Prefix>,
     feed: Arc<Feed>,
-    shown: Shared,
-    tally: Arc<Tally>,
+    published: Shared,
+    counters: Arc<QueryCounters>,
     /// The TCP task, which stops when the last handle is dropped.
     _streams: Arc<Task>,
 }
 
-/// What a server begins with.
+/// The initial state of the server.
 pub(crate) struct Initial {
     /// This host's peer name.
     pub(crate) us: PeerName,
-    /// The names that a handover has brought. Without one, no name is denied before [`Dns::mark_started`].
+    /// The names received in a handover. Without a handover, no query gets NXDOMAIN before [`Dns::mark_started`].
     pub(crate) known: Option<Vec<ZoneChange>>,
     pub(crate) hooks: Hooks,
     /// Whether this host lists Compose projects, whose containers get their scopes before [`Dns::mark_started`].
@@ -198,8 +201,12 @@ pub(crate) fn start(
         (bridges, host.families.prefix()),
         tasks,
     )?;
+
     let feed = Arc::clone(&dns.feed);
-    Ok((Some(dns), Box::new(move |changes| feed.tell(changes))))
+    Ok((
+        Some(dns),
+        Box::new(move |changes| feed.send_changes(changes)),
+    ))
 }
 
 impl Dns {
@@ -220,49 +227,59 @@ impl Dns {
             .with_ipv6_prefix(ipv6_prefix)
             .on_host(us);
         zone.set_starting(known.is_none());
-        feed.tell(known.unwrap_or_default());
+        feed.send_changes(known.unwrap_or_default());
 
-        let (shown, options) = (Shared::default(), Arc::new(options));
+        let published = Shared::default();
+        let options = Arc::new(options);
         let (exchanges, exchange_requests) = mpsc::channel(streams::EXCHANGES_MAX);
-        let (places, new_places) = mpsc::channel(PLACES_MAX);
-        let patience = options.fallback_timeout;
-        let streams = streams::Streams::new(Arc::clone(&feed), patience);
-        let streams = tasks.keep("dns streams", streams.run(new_places, exchange_requests));
+        let (listener_changes, listener_change_receiver) = mpsc::channel(LISTENER_CHANGES_MAX);
+        let upstream_timeout = options.fallback_timeout;
+        let streams = streams::Streams::new(Arc::clone(&feed), upstream_timeout);
+        let streams = tasks.keep(
+            "dns streams",
+            streams.run(listener_change_receiver, exchange_requests),
+        );
+
         let server = server::Config {
             zone,
             responder: Responder::new(options.ttl_secs, random::bytes()?)
                 .with_single_addresses(options.answers_one_address),
             scopes: scopes::Scopes::new(has_projects),
-            patience,
+            upstream_timeout,
             hooks,
             seed: random::bytes()?,
         };
+
         let dns = Self {
             options,
             ipv6_prefix,
             feed,
-            shown,
-            tally: Arc::default(),
+            published,
+            counters: Arc::default(),
             _streams: Arc::new(streams),
         };
+
         server::start(server, &dns, exchanges, tasks)?;
-        listen_address::AddressWatcher::new(&dns, bridges, places).start(sockets, tasks)?;
+        listen_address::AddressWatcher::new(&dns, bridges, listener_changes)
+            .start(sockets, tasks)?;
         Ok(dns)
     }
 
     /// Tells the server that this host's own names have been registered.
     pub(crate) fn mark_started(&self) {
-        self.feed.tell_news(News::Started);
+        self.feed.send(ServerCommand::Started);
     }
 
-    /// Sets how the names that a client asks for without the domain are read.
+    /// Sets the scope in which a client's unqualified names are resolved.
     pub(crate) fn set_scope(&self, client: IpAddr, scope: Scope) {
-        self.feed.tell_news(News::Scope(client, scope));
+        self.feed.send(ServerCommand::Scope(client, scope));
     }
 
     /// Sets why container names do not resolve on the host, although they should.
     pub(crate) fn set_host_resolver_error(&self, error: Option<String>) {
-        change_shown(&self.shown, |shown| shown.host_resolver_error = error);
+        update_published(&self.published, |published| {
+            published.host_resolver_error = error
+        });
     }
 
     /// Returns the DNS domain of containers.
@@ -282,19 +299,21 @@ impl Dns {
             address: self.address(),
             ttl_secs: self.options.ttl_secs,
             upstream: self.upstream(),
-            answered: read(&self.tally.answered),
-            forwarded: read(&self.tally.forwarded),
-            waiting: read(&self.tally.waiting),
+            answered: read(&self.counters.answered),
+            forwarded: read(&self.counters.forwarded),
+            waiting: read(&self.counters.waiting),
         }
     }
 
     /// Returns the address that containers use, or `None` while the server cannot listen.
     pub fn address(&self) -> Option<SocketAddr> {
-        let shown = self.shown();
-        let address = shown.address?;
-        let inside = shown.inside.filter(|_| address.ip().is_unspecified());
+        let published = self.published();
+        let address = published.address?;
+        let container_address = published
+            .container_address
+            .filter(|_| address.ip().is_unspecified());
         Some(SocketAddr::new(
-            inside.unwrap_or_else(|| address.ip()),
+            container_address.unwrap_or_else(|| address.ip()),
             address.port(),
         ))
     }
@@ -306,26 +325,27 @@ impl Dns {
 
     /// Returns the server's address in the Weft network, or `None` unless this host is exposed there.
     pub fn network_address(&self) -> Option<IpAddr> {
-        self.shown().network.first().copied()
+        self.published().network.first().copied()
     }
 
     /// Returns the server's address for containers whose gateway is this host. If the host was exposed just now, it waits
     /// until the server listens there.
     pub async fn address_through_gateway(&self, gateway: IpAddr) -> Option<IpAddr> {
         if let Some(fixed) = self.options.listen {
-            let is_everywhere = fixed.ip().is_unspecified();
+            let is_wildcard = fixed.ip().is_unspecified();
             if fixed.port() != listen_address::PORT || fixed.ip().is_loopback() {
                 return None;
-            } else if !is_everywhere {
+            } else if !is_wildcard {
                 return Some(fixed.ip()).filter(IpAddr::is_ipv4);
             }
         }
+
         for _ in 0..LISTEN_POLLS {
-            let shown = self.shown();
-            if shown.network.contains(&gateway) {
+            let published = self.published();
+            if published.network.contains(&gateway) {
                 return Some(gateway);
-            } else if shown.tried.contains(&gateway)
-                || shown.tried.len() >= listen_address::EXPOSED_MAX
+            } else if published.tried.contains(&gateway)
+                || published.tried.len() >= listen_address::EXPOSED_MAX
             {
                 break;
             }
@@ -336,21 +356,27 @@ impl Dns {
 
     /// Returns why the server cannot listen on some of its addresses.
     pub fn listen_error(&self) -> Option<String> {
-        self.shown().trouble
+        self.published().listen_error
     }
 
     /// Returns the upstream resolvers in use.
     fn upstream(&self) -> Vec<String> {
-        let all = self.shown().upstream.into_iter();
-        let used = all.filter(|(_, condition)| *condition != ServerHealth::ForwardingLoop);
-        used.map(|(address, _)| name_of(address)).collect()
+        self.published()
+            .upstream
+            .into_iter()
+            .filter(|(_, health)| *health != ServerHealth::ForwardingLoop)
+            .map(|(address, _)| format_resolver(address))
+            .collect()
     }
 
     /// Returns the upstream resolvers that have not responded lately.
     pub fn unresponsive_upstream(&self) -> Vec<String> {
-        let all = self.shown().upstream.into_iter();
-        let silent = all.filter(|(_, health)| *health == ServerHealth::Unresponsive);
-        silent.map(|(address, _)| name_of(address)).collect()
+        self.published()
+            .upstream
+            .into_iter()
+            .filter(|(_, health)| *health == ServerHealth::Unresponsive)
+            .map(|(address, _)| format_resolver(address))
+            .collect()
     }
 
     /// Returns the addresses at which containers may reach the server, beginning with those in the Weft network.
@@ -358,57 +384,63 @@ impl Dns {
         let Some(main) = self.address() else {
             return Vec::new();
         };
-        let network = self.shown().network.into_iter();
+        let network = self.published().network.into_iter();
         let network = network.map(|ip| SocketAddr::new(ip, main.port()));
         network.chain([main]).collect()
     }
 
     /// Returns the server's health conditions.
     pub fn conditions(&self) -> Vec<health::Condition> {
-        let shown = self.shown();
-        let loops = shown.upstream.iter();
-        let loops = loops.filter(|(_, condition)| *condition == ServerHealth::ForwardingLoop);
-        let loops = loops.map(|(address, _)| {
-            let (server, file) = (name_of(*address), self.options.resolv_conf.display());
-            format!(
-                "upstream resolver {server} in {file} forwards queries back to Weft and answers none"
-            )
-        });
-        let loops = loops.map(|what| health::Condition::new(Kind::ResolverLoop, what));
-        let deaf = shown.trouble.iter().cloned();
-        let deaf = deaf.map(|what| health::Condition::new(Kind::NamesNotAnswered, what));
-        let no_upstream = shown.no_upstream.iter().cloned();
-        let no_upstream =
-            no_upstream.map(|what| health::Condition::new(Kind::NoUpstreamResolver, what));
-        let dead = shown.dead.iter().map(|address| {
-            let (server, file) = (name_of(*address), self.options.resolv_conf.display());
-            let effect = if shown.dead.len() < self.upstream().len() {
+        let published = self.published();
+        let file = self.options.resolv_conf.display();
+        let mut conditions = Vec::new();
+        let mut report =
+            |kind, message: String| conditions.push(health::Condition::new(kind, message));
+
+        if let Some(error) = published.listen_error {
+            report(Kind::NamesNotAnswered, error);
+        }
+
+        for (address, health) in published.upstream {
+            if health == ServerHealth::ForwardingLoop {
+                let server = format_resolver(address);
+                let message = format!(
+                    "upstream resolver {server} in {file} forwards queries back to Weft and answers none"
+                );
+                report(Kind::ResolverLoop, message);
+            }
+        }
+
+        for address in &published.dead {
+            let server = format_resolver(*address);
+            let effect = if published.dead.len() < self.upstream().len() {
                 "queries go to the other resolvers"
             } else {
                 "only container names resolve"
             };
-            let what =
+            let message =
                 format!("upstream resolver {server} in {file} does not respond, so {effect}");
-            health::Condition::new(Kind::ResolverDead, what)
-        });
-        let on_host = shown.host_resolver_error.iter().cloned();
-        let on_host = on_host.map(|what| health::Condition::new(Kind::NamesNotOnHost, what));
-        deaf.chain(loops)
-            .chain(dead)
-            .chain(no_upstream)
-            .chain(on_host)
-            .collect()
+            report(Kind::ResolverDead, message);
+        }
+
+        if let Some(error) = published.no_upstream {
+            report(Kind::NoUpstreamResolver, error);
+        }
+        if let Some(error) = published.host_resolver_error {
+            report(Kind::NamesNotOnHost, error);
+        }
+        conditions
     }
 
-    fn shown(&self) -> Shown {
-        let shown = self.shown.lock();
-        shown.unwrap_or_else(PoisonError::into_inner).clone()
+    fn published(&self) -> PublishedState {
+        let published = self.published.lock();
+        published.unwrap_or_else(PoisonError::into_inner).clone()
     }
 }
 
 /// Formats a resolver address as in `resolv.conf`, without the default port.
-fn name_of(server: SocketAddr) -> String {
-    if server.port() == 53 {
+fn format_resolver(server: SocketAddr) -> String {
+    if server.port() == listen_address::PORT {
         server.ip().to_string()
     } else {
         server.to_string()

@@ -54,21 +54,25 @@ impl Flows {
     /// Returns `None` without `--flows`, and then removes what an earlier daemon has left. After a handover it continues the rows
     /// of the previous daemon.
     pub(crate) fn new(config: &Config, is_successor: bool) -> Option<Arc<Self>> {
-        let (host, handover_file) = (&config.host, config.host.run_dir.join(HANDOVER_FILE));
+        let host = &config.host;
+        let handover_file = config.host.run_dir.join(HANDOVER_FILE);
         let saved = (host.counts_flows && is_successor).then(|| reader::restore(&handover_file));
-        // There may be none.
+        // The file need not exist.
         let _ = std::fs::remove_file(&handover_file);
+
         if !host.counts_flows {
             if let Err(error) = linux::netfilter::flow_table::remove() {
                 tracing::warn!(%error, "cannot remove the table that counts flows");
             }
             return None;
         }
+
         let (state, mut directory) = saved.flatten().unwrap_or_default();
-        let domain = config.dns.as_ref().map(|it| it.domain.folded());
-        let domain = domain.map(|it| it.trim_end_matches('.').to_owned());
+        let domain = config.dns.as_ref().map(|dns| dns.domain.folded());
+        let domain = domain.map(|domain| domain.trim_end_matches('.').to_owned());
         directory.configure(host.families, domain.as_deref());
         let script = policy::counters::flows_table(&host.bridge, host.families.prefix().is_some());
+
         Some(Arc::new(Self {
             reader: Arc::new(Reader::new(script, state).into()),
             directory: Arc::new(directory.into()),
@@ -86,10 +90,10 @@ impl Flows {
         let changes = sources.endpoints.subscribe();
         self.sources.get_or_init(|| sources);
         self.read().await;
-        let own = || Arc::clone(self);
+        let this = || Arc::clone(self);
         [
-            tasks.spawn("holders of addresses", own().follow_endpoints(changes)),
-            tasks.spawn("flows", own().keep_reading()),
+            tasks.spawn("holders of addresses", this().follow_endpoints(changes)),
+            tasks.spawn("flows", this().keep_reading()),
         ]
     }
 
@@ -108,23 +112,24 @@ impl Flows {
     }
 
     async fn read(self: &Arc<Self>) {
-        let own = Arc::clone(self);
-        self.turn(move |reader| {
-            own.update_holders();
-            if let Some(nodes) = own.nodes() {
-                locked(&own.directory).set_nodes(&nodes);
+        let this = Arc::clone(self);
+        self.with_reader(move |reader| {
+            this.update_holders();
+            if let Some(nodes) = this.nodes() {
+                locked(&this.directory).set_nodes(&nodes);
             }
 
-            let dns = own.sources.get().and_then(|it| it.dns.as_ref());
+            let dns = this.sources.get().and_then(|sources| sources.dns.as_ref());
             let dns = dns.map(crate::dns::Dns::addresses).unwrap_or_default();
-            let handled = std::mem::take(&mut *locked(&own.handled));
-            handled.add_to(reader.ledger(), &locked(&own.directory));
-            *locked(&own.failure) = reader.read(&own.directory, &dns).err();
+            let handled = std::mem::take(&mut *locked(&this.handled));
+            handled.add_to(reader.ledger(), &locked(&this.directory));
+            *locked(&this.failure) = reader.read(&this.directory, &dns).err();
         })
         .await;
     }
 
-    async fn turn<T: Send + 'static>(
+    /// Runs `work` on a blocking thread, with exclusive use of the reader.
+    async fn with_reader<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Reader) -> T + Send + 'static,
     ) -> T {
@@ -139,15 +144,16 @@ impl Flows {
             self.read().await;
             holders = locked(&self.directory).holders(clock::since_boot());
         }
-        let page = self.turn(move |it| it.page(request)).await;
+        let page = self.with_reader(move |reader| reader.page(request)).await;
         Page { holders, ..page }
     }
 
     /// Writes the rows for a successor. It goes on without them if that fails.
     pub(crate) async fn hand_over(self: &Arc<Self>) {
         self.read().await;
-        let own = Arc::clone(self);
-        let saved = self.turn(move |it| it.save(&own.directory, &own.handover_file));
+        let this = Arc::clone(self);
+        let saved =
+            self.with_reader(move |reader| reader.save(&this.directory, &this.handover_file));
         if let Err(error) = saved.await {
             tracing::warn!(%error, "cannot pass the flows on to the next daemon");
         }

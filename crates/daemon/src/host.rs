@@ -36,26 +36,27 @@ use crate::base::task::Tasks;
 
 pub(crate) use environment::{BridgeSource, HostBridges, follow};
 pub(crate) use families::Families;
-use watch::Heard;
+use watch::NotificationSummary;
 pub use watch::watch;
 
 /// The store key of the exposed addresses.
 pub(crate) const EXPOSED: &str = "exposed";
-/// The store key of those that only serve as gateways.
+/// The store key of the exposed addresses that only serve as gateways.
 const GATEWAYS: &str = "gateways";
 /// The capacity of the host thread's job queue.
 const JOBS_MAX: usize = 64;
 /// The maximum number of reconcile passes during set-up. Each pass may enable further changes in the next.
-const SETUP_LOOKS_MAX: usize = 8;
-/// The intervals between firewall checks: the period with kernel notifications, the
-/// period without them, and the minimum interval after a change.
-const FIREWALL_PERIOD_TOLD: Duration = Duration::from_secs(60);
+const SETUP_PASSES_MAX: usize = 8;
+/// The interval between firewall checks if the kernel sends notifications of changes.
+const FIREWALL_PERIOD_NOTIFIED: Duration = Duration::from_secs(60);
+/// The interval between firewall checks if it does not.
 const FIREWALL_PERIOD: Duration = Duration::from_secs(10);
-const FIREWALL_PAUSE: Duration = Duration::from_millis(500);
+/// The minimum interval between firewall checks after a change.
+const FIREWALL_INTERVAL_MIN: Duration = Duration::from_millis(500);
 /// The interval between checks inside containers for which no notification arrived.
 const INSIDE_PERIOD: Duration = Duration::from_secs(60);
 /// The interval between those checks after notifications were lost. It equals the regular reconcile period.
-const INSIDE_PAUSE: Duration = Duration::from_secs(10);
+const INSIDE_PERIOD_AFTER_LOSS: Duration = Duration::from_secs(10);
 
 /// The configuration of a [`Host`].
 #[derive(Debug, Clone)]
@@ -179,7 +180,7 @@ impl HostError {
 }
 
 /// A resource and the result of repairing it.
-type Mended = (Resource, Result<(), ApplyError>);
+type RepairOutcome = (Resource, Result<(), ApplyError>);
 
 /// The host's current health conditions, shared with status readers.
 #[derive(Debug, Clone, Default)]
@@ -187,12 +188,12 @@ pub struct Troubles(Arc<Mutex<Vec<Condition>>>);
 
 impl Troubles {
     fn get(&self) -> Vec<Condition> {
-        let found = self.0.lock();
-        found.unwrap_or_else(PoisonError::into_inner).clone()
+        let conditions = self.0.lock();
+        conditions.unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    fn set(&self, found: Vec<Condition>) {
-        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = found;
+    fn set(&self, conditions: Vec<Condition>) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = conditions;
     }
 }
 
@@ -218,6 +219,15 @@ fn condition_of(
     }
 }
 
+/// The state of a periodic check that notifications can bring forward.
+#[derive(Clone, Copy, Debug)]
+struct CheckState<T> {
+    /// When the check last ran.
+    checked_at: T,
+    /// Whether something may have changed since.
+    is_dirty: bool,
+}
+
 /// The blocking reconciler state, owned by the host thread.
 #[derive(Debug)]
 pub struct Host {
@@ -228,19 +238,19 @@ pub struct Host {
     desired: Desired,
     kernel: Kernel,
     reconciler: Reconciler,
-    /// When the firewall was last checked, and whether it has changed since.
-    firewall: (Option<Instant>, bool),
+    /// The firewall check, which a notification of a change makes dirty.
+    firewall: CheckState<Option<Instant>>,
     /// Whether the kernel sends notifications of firewall changes.
-    is_told: bool,
+    has_firewall_notifications: bool,
     /// Whether the last reconcile pass failed to read the host's configuration.
-    is_blind: bool,
+    is_scan_failing: bool,
     /// The names of all bridges, and the number of ports on Weft's.
     bridges: BTreeSet<String>,
     port_count: usize,
     troubles: Troubles,
     containers: Containers,
-    /// When all containers were last checked, and whether notifications have been lost since.
-    inside: (Instant, bool),
+    /// The check inside all containers, which a loss of notifications makes dirty.
+    inside: CheckState<Instant>,
     /// The ids of the endpoints that have an interface.
     plugged: news::Sender<BTreeSet<EndpointId>>,
 }
@@ -260,8 +270,8 @@ impl Host {
         }
 
         let containers = Containers::default();
-        let remembered: Vec<ExposedRecord> = store.get(EXPOSED)?.unwrap_or_default();
-        let mut exposed: BTreeMap<Cidr, bool> = remembered
+        let stored: Vec<ExposedRecord> = store.get(EXPOSED)?.unwrap_or_default();
+        let mut exposed: BTreeMap<Cidr, bool> = stored
             .iter()
             .filter_map(|record| Some((record.address.parse().ok()?, record.masquerade)))
             .collect();
@@ -273,12 +283,15 @@ impl Host {
                 }
             }
         }
+
         for cidr in exposed.keys() {
             tracing::info!(address = %cidr, bridge = ?bridge.name, "re-exposing address");
         }
+
         let mut kernel = Kernel::new(ports, services, containers.clone());
         let gateways: Vec<IpAddr> = store.get(GATEWAYS)?.unwrap_or_default();
         kernel.gateway_only_addresses.extend(gateways);
+
         let mut host = Self {
             store,
             exposed,
@@ -291,16 +304,23 @@ impl Host {
             },
             kernel,
             reconciler: Reconciler::new(clock::now()),
-            firewall: (None, true),
-            is_told: false,
-            is_blind: false,
+            firewall: CheckState {
+                checked_at: None,
+                is_dirty: true,
+            },
+            has_firewall_notifications: false,
+            is_scan_failing: false,
             bridges: BTreeSet::new(),
             port_count: 0,
             troubles: Troubles::default(),
             containers,
-            inside: (clock::now(), false),
+            inside: CheckState {
+                checked_at: clock::now(),
+                is_dirty: false,
+            },
             plugged: news::Sender::default(),
         };
+
         host.check_prefix()?;
         if !linux::socket::inherited::is_handover_pending() {
             host.set_up()?;
@@ -312,7 +332,7 @@ impl Host {
     pub fn attached(&self) -> impl Iterator<Item = IpAddr> {
         let containers = self.desired.containers.values();
         containers
-            .flat_map(|kept| &kept.addresses)
+            .flat_map(|container| &container.addresses)
             .map(|cidr| cidr.address())
     }
 
@@ -326,25 +346,27 @@ impl Host {
         self.reconciler = Reconciler::new(clock::now());
         self.set_up()?;
         self.adopt_prefix()?;
+
         let bridge = &self.desired.bridge;
         if !bridge.calls_iptables
             && let Err(error) = linux::netfilter::bridge_netfilter::turn_off(&bridge.name)
         {
             tracing::warn!(%error, "bridged packets still pass the host's firewall");
         }
+
         self.kernel.reconcile_firewall(true);
-        self.tell();
+        self.publish_health();
         Ok(())
     }
 
     /// Performs the initial set-up. The bridge and its ports must succeed; other failures are retried later.
     fn set_up(&mut self) -> Result<(), HostError> {
-        for _ in 0..SETUP_LOOKS_MAX {
-            let done = self.mend(true)?;
-            let is_done = done.is_empty();
-            for (resource, result) in done {
-                let is_needed = matches!(resource, Resource::Bridge(_) | Resource::Port(_));
-                if let (true, Err(cause)) = (is_needed, result) {
+        for _ in 0..SETUP_PASSES_MAX {
+            let outcomes = self.reconcile_once(true)?;
+            let is_done = outcomes.is_empty();
+            for (resource, result) in outcomes {
+                let is_essential = matches!(resource, Resource::Bridge(_) | Resource::Port(_));
+                if is_essential && let Err(cause) = result {
                     return Err(HostError::SetUp { resource, cause });
                 }
             }
@@ -352,20 +374,22 @@ impl Host {
                 break;
             }
         }
-        self.tell();
+
+        self.publish_health();
         Ok(())
     }
 
     /// Runs one reconcile pass and applies the repairs that are due. Returns each repaired resource with its result.
-    fn mend(&mut self, firewall: bool) -> Result<Vec<Mended>, LinkError> {
+    fn reconcile_once(&mut self, check_firewall: bool) -> Result<Vec<RepairOutcome>, LinkError> {
         self.desired.containers = self.containers.desired();
         self.derive_addresses();
-        let observed = self.kernel.observe(&self.desired, firewall)?;
-        self.tell_plugged(&observed);
+        let observed = self.kernel.observe(&self.desired, check_firewall)?;
+        self.publish_plugged(&observed);
         self.note_bridges(&observed);
         self.kernel.pin_docker_mac(&observed);
+
         let found = differences(&self.desired, &observed);
-        let mut done = Vec::new();
+        let mut outcomes = Vec::new();
         for repair in self.reconciler.handle_scan(found, clock::now()) {
             let result = self.kernel.apply(&self.desired, &repair.change);
             if result.is_err() && !self.kernel.is_same_bridge(&self.desired, &observed) {
@@ -373,27 +397,28 @@ impl Host {
                 self.reconciler.handle_event(clock::now());
                 break;
             }
-            let told = result.as_ref().map(|&()| ());
-            let told = told.map_err(ToString::to_string);
-            self.reconciler.handle_result(&repair, told, clock::now());
-            done.push((repair.resource, result));
+            let outcome = result.as_ref().map(|&()| ());
+            let outcome = outcome.map_err(ToString::to_string);
+            self.reconciler
+                .handle_result(&repair, outcome, clock::now());
+            outcomes.push((repair.resource, result));
         }
-        Ok(done)
+        Ok(outcomes)
     }
 
     fn note_bridges(&mut self, Observed { links, .. }: &Observed) {
         let mut bridges = links.iter().filter(|link| link.kind == LinkKind::Bridge);
         self.bridges = bridges.clone().map(|link| link.name.clone()).collect();
-        let own = bridges.find(|link| link.name == self.desired.bridge.name);
-        self.port_count = own.map_or(0, |own| {
+        let weft_bridge = bridges.find(|link| link.name == self.desired.bridge.name);
+        self.port_count = weft_bridge.map_or(0, |weft_bridge| {
             links
                 .iter()
-                .filter(|link| link.master == Some(own.index))
+                .filter(|link| link.master == Some(weft_bridge.index))
                 .count()
         });
     }
 
-    fn tell_plugged(&self, observed: &Observed) {
+    fn publish_plugged(&self, observed: &Observed) {
         let labels = observed.links.iter().filter_map(|link| link.label.as_ref());
         let mut plugged: BTreeSet<EndpointId> = labels.map(IfaliasTag::id).collect();
         // Include endpoints whose interface or ifalias tag was removed externally.
@@ -403,14 +428,14 @@ impl Host {
     }
 
     /// Records that the kernel sends notifications of firewall changes from now on.
-    fn expect_news_of_firewall(&mut self) {
-        self.is_told = true;
+    fn expect_firewall_notifications(&mut self) {
+        self.has_firewall_notifications = true;
     }
 
     /// Handles a change notification. Returns when the next reconcile pass is due.
-    fn hear(&mut self, heard: Heard) -> Instant {
-        self.firewall.1 |= heard.rules;
-        self.inside.1 |= heard.is_incomplete;
+    fn handle_notifications(&mut self, summary: NotificationSummary) -> Instant {
+        self.firewall.is_dirty |= summary.rules;
+        self.inside.is_dirty |= summary.is_incomplete;
         self.reconciler.handle_event(clock::now());
         self.reconciler.poll_timeout().0
     }
@@ -418,50 +443,63 @@ impl Host {
     /// Reconciles the host, repairing external changes. Returns when the next pass is due.
     pub fn look(&mut self) -> Instant {
         let now = clock::now();
-        let (seen_at, is_changed) = self.firewall;
-        let age = seen_at.map_or(Duration::MAX, |at| now - at);
-        let period = if self.is_told && !linux::netfilter::iptables::has_legacy_tables() {
-            FIREWALL_PERIOD_TOLD
+
+        let previous = self.firewall;
+        let age = previous.checked_at.map_or(Duration::MAX, |at| now - at);
+        let period = if self.has_firewall_notifications
+            && !linux::netfilter::iptables::has_legacy_tables()
+        {
+            FIREWALL_PERIOD_NOTIFIED
         } else {
             FIREWALL_PERIOD
         };
-        let firewall = age >= period || (is_changed && age >= FIREWALL_PAUSE);
-        if firewall {
-            self.firewall = (Some(now), false);
+        let check_firewall = age >= period || (previous.is_dirty && age >= FIREWALL_INTERVAL_MIN);
+        if check_firewall {
+            self.firewall = CheckState {
+                checked_at: Some(now),
+                is_dirty: false,
+            };
         }
-        let (looked_at, is_unsure) = self.inside;
-        let period = if is_unsure {
-            INSIDE_PAUSE
+
+        let period = if self.inside.is_dirty {
+            INSIDE_PERIOD_AFTER_LOSS
         } else {
             INSIDE_PERIOD
         };
-        if now - looked_at >= period {
-            self.inside = (now, false);
+        if now - self.inside.checked_at >= period {
+            self.inside = CheckState {
+                checked_at: now,
+                is_dirty: false,
+            };
             self.containers.invalidate_all();
         }
-        match self.mend(firewall) {
+
+        match self.reconcile_once(check_firewall) {
             Ok(_) => {
-                self.is_blind = false;
-                self.kernel.reconcile_firewall(firewall);
+                self.is_scan_failing = false;
+                self.kernel.reconcile_firewall(check_firewall);
             }
             Err(error) => {
-                if !std::mem::replace(&mut self.is_blind, true) {
+                if !std::mem::replace(&mut self.is_scan_failing, true) {
                     tracing::error!(%error, "cannot read the host's network configuration");
                 }
-                self.firewall = (seen_at, is_changed);
+                // The firewall was not checked after all.
+                self.firewall = previous;
                 self.reconciler.handle_scan_failure(now);
             }
         }
-        if self.firewall.1 && !self.is_blind {
+
+        if self.firewall.is_dirty && !self.is_scan_failing {
             // The firewall check was rate-limited, so schedule another pass.
             self.reconciler.handle_event(clock::now());
         }
-        self.tell();
+
+        self.publish_health();
         self.reconciler.poll_timeout().0
     }
 
     /// Logs the reconciler's notices and publishes the health conditions.
-    fn tell(&mut self) {
+    fn publish_health(&mut self) {
         while let Some(notice) = self.reconciler.poll_notice() {
             match notice {
                 Notice::SetUp { resource } => tracing::debug!(thing = %resource, "set up"),
@@ -482,23 +520,23 @@ impl Host {
                 Notice::Recovered { resource } => tracing::info!("{resource} has recovered"),
             }
         }
-        let blind = || {
-            Condition::new(
+
+        let mut conditions = Vec::new();
+        if self.is_scan_failing {
+            conditions.push(Condition::new(
                 Kind::BridgeNotOurs,
                 "cannot read the host's network configuration",
-            )
-        };
-        let blind = self.is_blind.then(blind).into_iter();
-        let wrong = self.reconciler.troubles().map(condition_of);
-        let blocked = self
-            .kernel
-            .blocked_traffic()
-            .map(|what| Condition::new(Kind::FirewallBlocks, what));
-        let full = (self.port_count >= PORTS_MAX)
-            .then(|| Condition::new(Kind::BridgeFull, LinkError::BridgeFull));
-        let all = blind.chain(wrong).chain(blocked).chain(full);
-        self.troubles
-            .set(all.chain(self.ipv6_condition()).collect());
+            ));
+        }
+        conditions.extend(self.reconciler.troubles().map(condition_of));
+        for traffic in self.kernel.blocked_traffic() {
+            conditions.push(Condition::new(Kind::FirewallBlocks, traffic));
+        }
+        if self.port_count >= PORTS_MAX {
+            conditions.push(Condition::new(Kind::BridgeFull, LinkError::BridgeFull));
+        }
+        conditions.extend(self.ipv6_condition());
+        self.troubles.set(conditions);
     }
 
     /// Returns a shared view of the health conditions.
@@ -515,12 +553,12 @@ impl Host {
         self.add_exposed(cidr, masquerade)
     }
 
-    /// Gives the host an address through which containers reach other networks. It admits no connection from those.
+    /// Gives the host an address through which containers reach other networks. It admits no connections from those networks.
     pub fn expose_as_gateway(&mut self, cidr: Cidr) -> Result<(), HostError> {
         let exposed = &self.exposed;
         self.kernel
             .gateway_only_addresses
-            .retain(|it| exposed.keys().any(|cidr| cidr.address() == *it));
+            .retain(|gateway| exposed.keys().any(|cidr| cidr.address() == *gateway));
         self.kernel.gateway_only_addresses.insert(cidr.address());
         self.store
             .put(GATEWAYS, &self.kernel.gateway_only_addresses)?;
@@ -532,13 +570,16 @@ impl Host {
         let mut known = self.exposed.keys();
         let known = known.find(|known| known.address() == cidr.address());
         let key = *known.unwrap_or(&cidr);
+
         let mut exposed = self.exposed.clone();
         exposed.insert(key, masquerade);
         self.store.put(EXPOSED, &exposed_records(&exposed))?;
+
         if let Err(error) = linux::network::expose::expose(&self.desired.bridge.name, cidr) {
             self.save_exposed();
             return Err(error.into());
         }
+
         self.exposed = exposed;
         self.add_derived_addresses();
         self.update_firewall();
@@ -560,14 +601,17 @@ impl Host {
             Ok(_) | Err(BridgeError::NoBridge(_)) => {}
             Err(error) => return Err(error.into()),
         }
+
         self.exposed
             .retain(|known, _| known.address() != cidr.address());
         self.save_exposed();
         self.add_derived_addresses();
+
         match self.remove_stale_addresses(self.families.configured.prefix()) {
             Ok(()) | Err(HostError::Bridge(BridgeError::NoBridge(_))) => {}
             Err(error) => return Err(error),
         }
+
         self.update_firewall();
         Ok(())
     }
@@ -584,13 +628,14 @@ impl Host {
                 tracing::debug!(%error, "firewall does not follow yet");
             }
         }
+
         self.kernel.reconcile_firewall(false);
-        self.tell();
+        self.publish_health();
     }
 
     /// Updates the firewall's view of peer addresses and of the bridges that belong to container runtimes.
-    fn set_surroundings(&mut self, surroundings: FirewallInputs) {
-        if self.kernel.set_firewall_inputs(surroundings) {
+    fn set_firewall_inputs(&mut self, inputs: FirewallInputs) {
+        if self.kernel.set_firewall_inputs(inputs) {
             self.update_firewall();
         }
     }
@@ -607,7 +652,7 @@ impl Host {
         }
     }
 
-    /// Turns forwarding on for containers alone, if it is off. Returns whether it was.
+    /// Turns forwarding on for containers alone, if it is off. Returns whether it was off.
     pub(crate) fn enable_forwarding(&mut self, family: Family) -> std::io::Result<bool> {
         self.kernel.enable_forwarding(family)
     }
@@ -617,10 +662,10 @@ impl Host {
         self.exposed.keys().copied().collect()
     }
 
-    /// Returns the same with the IPv6 addresses that are derived from them.
+    /// Returns the exposed addresses and the IPv6 addresses that are derived from them.
     pub fn addresses(&self) -> Vec<Cidr> {
         let all = self.desired.exposed.keys().copied();
-        all.filter(|it| !it.is_link_local() || self.exposed.contains_key(it))
+        all.filter(|cidr| !cidr.is_link_local() || self.exposed.contains_key(cidr))
             .collect()
     }
 
@@ -664,6 +709,7 @@ impl HostHandle {
             containers: host.containers.clone(),
             plugged: host.plugged.subscribe(),
         };
+
         tasks.thread("host", move || {
             while let Some(job) = receiver.blocking_recv() {
                 job(&mut host);
@@ -711,10 +757,10 @@ impl HostHandle {
         &self,
         job: impl FnOnce(&mut Host) -> Result<T, HostError> + Send + 'static,
     ) -> Result<T, HostError> {
-        let (job, answer) = answered(job);
+        let (job, result) = with_result_channel(job);
         let sent = self.jobs.blocking_send(job);
         sent.map_err(|_| HostError::Stopped)?;
-        answer.blocking_recv().map_err(|_| HostError::Stopped)?
+        result.blocking_recv().map_err(|_| HostError::Stopped)?
     }
 
     /// Runs a job on the host thread, after all jobs submitted earlier.
@@ -722,22 +768,22 @@ impl HostHandle {
         &self,
         job: impl FnOnce(&mut Host) -> Result<T, HostError> + Send + 'static,
     ) -> Result<T, HostError> {
-        let (job, answer) = answered(job);
+        let (job, result) = with_result_channel(job);
         self.jobs.send(job).await.map_err(|_| HostError::Stopped)?;
-        answer.await.map_err(|_| HostError::Stopped)?
+        result.await.map_err(|_| HostError::Stopped)?
     }
 }
 
 /// Wraps a job for the queue, and returns it with the receiver of its result.
-fn answered<T: Send + 'static>(
+fn with_result_channel<T: Send + 'static>(
     job: impl FnOnce(&mut Host) -> Result<T, HostError> + Send + 'static,
 ) -> (Job, oneshot::Receiver<Result<T, HostError>>) {
-    let (sender, answer) = oneshot::channel();
+    let (sender, result) = oneshot::channel();
     let job: Job = Box::new(move |host| {
         // The caller may have stopped waiting.
         let _ = sender.send(job(host));
     });
-    (job, answer)
+    (job, result)
 }
 
 #[cfg(test)]

@@ -76,9 +76,9 @@ pub(crate) fn policy_metrics_only(api: Arc<Api>) -> Router {
 }
 
 /// Authorises each request before any of the routes' own layers sees it. Only those of the control listener read a body.
-fn finish(routes: Router<Arc<Api>>, app: Arc<Api>) -> Router {
+fn finish(routes: Router<Arc<Api>>, api: Arc<Api>) -> Router {
     routes
         .route_layer(from_fn(control::check))
         .fallback(not_found)
-        .with_state(app)
+        .with_state(api)
 }

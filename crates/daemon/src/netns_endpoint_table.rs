@@ -22,9 +22,9 @@ const OPERATIONS_PER_RUN: usize = 10;
 /// Returns the entries, once they are as current as the kernel. A restart does not keep the order of their addresses.
 async fn entries(endpoints: &Endpoints) -> Vec<Entry> {
     endpoints.list().await.expect("the bridge exists");
-    let mut entries = Vec::from_iter(endpoints.table().entries().map(|it| Entry::clone(it)));
+    let mut entries = Vec::from_iter(endpoints.table().entries().map(|entry| Entry::clone(entry)));
     for entry in &mut entries {
-        entry.addresses.sort_by_key(|it| it.cidr);
+        entry.addresses.sort_by_key(|address| address.cidr);
     }
     entries
 }
@@ -123,7 +123,7 @@ fn the_table_after_a_restart_equals_the_live_one() {
                 KINDS
                     .into_iter()
                     .zip(&mut numbers)
-                    .map(|(kind, it)| Guest::new(kind, it)),
+                    .map(|(kind, number)| Guest::new(kind, number)),
             );
             let (mut service, mut compared) = (site.start(None).await, 0);
             for restart in 0..RESTARTS {
@@ -253,7 +253,7 @@ fn the_endpoints_of_every_runtime_pass_admission_and_are_published_with_their_wo
             };
             let published = std::iter::from_fn(|| changes.next().now_or_never()?.ok());
             let published: BTreeMap<EndpointId, _> = published
-                .map(|it| (it.id.clone(), it.after.clone()))
+                .map(|change| (change.id.clone(), change.after.clone()))
                 .collect();
             let entry = published[&candidate.id].as_ref().expect("it exists");
             assert_eq!(

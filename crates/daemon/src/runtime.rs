@@ -65,7 +65,7 @@ impl Runtimes {
             None => self
                 .kubernetes
                 .as_ref()
-                .and_then(|it| Some(it.policies()?.clone() as _)),
+                .and_then(|kubernetes| Some(kubernetes.policies()?.clone() as _)),
         };
         let observers = Vec::from_iter(self.flows.clone().map(|flows| flows as _));
         Gate { policy, observers }
@@ -84,13 +84,17 @@ impl Runtimes {
         let kubernetes = self
             .kubernetes
             .clone()
-            .map(|it| it as Arc<dyn RuntimeSource>);
+            .map(|kubernetes| kubernetes as Arc<dyn RuntimeSource>);
         self.docker
             .iter()
             .map(DockerRuntime::for_status)
             .chain(kubernetes)
             .chain(self.policy.iter().map(ContainerPolicy::for_status))
-            .chain(self.flows.clone().map(|it| it as Arc<dyn RuntimeSource>))
+            .chain(
+                self.flows
+                    .clone()
+                    .map(|flows| flows as Arc<dyn RuntimeSource>),
+            )
             .collect()
     }
 
@@ -99,7 +103,7 @@ impl Runtimes {
         let policies = self
             .kubernetes
             .as_ref()
-            .and_then(|it| it.policies().cloned());
+            .and_then(|kubernetes| kubernetes.policies().cloned());
         DockerRuntime::routes(self.docker.as_ref())
             .merge(crate::policy::routes::routes(policies, self.policy.clone()))
             .merge(
@@ -117,11 +121,17 @@ impl Runtimes {
             let sources = Sources {
                 endpoints: context.endpoints.clone(),
                 dns: context.dns.clone(),
-                runtimes: Vec::from_iter(self.kubernetes.clone().map(|it| it as _)),
+                runtimes: Vec::from_iter(self.kubernetes.clone().map(|kubernetes| kubernetes as _)),
             };
             tasks.extend(flows.start(sources, &context.tasks).await);
         }
-        tasks.extend(self.kubernetes.iter().flat_map(|it| it.start(context)));
+
+        tasks.extend(
+            self.kubernetes
+                .iter()
+                .flat_map(|kubernetes| kubernetes.start(context)),
+        );
+
         if let Some(policy) = &self.policy {
             let services = (context.endpoints.clone(), context.dns.clone());
             tasks.extend(policy.start(
@@ -131,6 +141,7 @@ impl Runtimes {
                 &context.tasks,
             ));
         }
+
         if let Some(docker) = self.docker {
             tasks.extend(docker.start(context).await?);
         }

@@ -78,12 +78,12 @@ fn is_member(users: &str, groups: &str, name: &str, user: u32) -> bool {
     };
     users.lines().any(|line| {
         let fields: Vec<&str> = line.split(':').collect();
-        let [called, _, number, first_group, ..] = fields[..] else {
+        let [user_name, _, uid, primary_group, ..] = fields[..] else {
             return false;
         };
-        let is_first = first_group.parse() == Ok(id);
-        number.parse() == Ok(user)
-            && (is_first || members.split(',').any(|member| member == called))
+        let is_primary = primary_group.parse() == Ok(id);
+        uid.parse() == Ok(user)
+            && (is_primary || members.split(',').any(|member| member == user_name))
     })
 }
 
@@ -91,9 +91,9 @@ fn is_member(users: &str, groups: &str, name: &str, user: u32) -> bool {
 fn group<'a>(groups: &'a str, name: &str) -> Option<(u32, &'a str)> {
     groups.lines().find_map(|line| {
         let mut fields = line.split(':');
-        let is_it = fields.next() == Some(name);
+        let is_match = fields.next() == Some(name);
         let id = fields.nth(1)?.parse().ok()?;
-        is_it.then_some((id, fields.next().unwrap_or_default()))
+        is_match.then_some((id, fields.next().unwrap_or_default()))
     })
 }
 

@@ -41,7 +41,7 @@ pub async fn sleep_until(at: Option<Instant>) {
 /// Detects steps of the wall clock by comparing it with the monotonic clock.
 #[derive(Debug, Clone, Copy)]
 pub struct ClockStepDetector {
-    then: Instant,
+    monotonic: Instant,
     unix_time: Duration,
 }
 
@@ -52,19 +52,19 @@ impl ClockStepDetector {
     /// Creates a detector with these readings as its reference.
     pub const fn new(unix_time: Duration, now: Instant) -> Self {
         Self {
-            then: now,
+            monotonic: now,
             unix_time,
         }
     }
 
     /// Returns whether the wall clock was stepped. If so, these readings become the new reference.
-    pub fn is_left(&mut self, unix_time: Duration, now: Instant) -> bool {
-        let expected = self.unix_time + now.saturating_duration_since(self.then);
-        let is_left = expected.abs_diff(unix_time) > Self::TOLERANCE;
-        if is_left {
+    pub fn detect_step(&mut self, unix_time: Duration, now: Instant) -> bool {
+        let expected = self.unix_time + now.saturating_duration_since(self.monotonic);
+        let is_stepped = expected.abs_diff(unix_time) > Self::TOLERANCE;
+        if is_stepped {
             *self = Self::new(unix_time, now);
         }
-        is_left
+        is_stepped
     }
 }
 
@@ -92,6 +92,7 @@ impl Calendar {
     pub fn from_unix(time: Duration) -> Self {
         let secs = time.as_secs();
         let days = i64::try_from(secs / 86_400).expect("seconds of a u64 fit as days");
+
         // Days are counted from 1 March of year 0, so that the leap day ends the year.
         let shifted = days + 719_468;
         let era = shifted.div_euclid(146_097);
@@ -107,6 +108,7 @@ impl Calendar {
             month_from_march - 9
         };
         let year = year_of_era + era * 400 + i64::from(month <= 2);
+
         Self {
             year,
             month: u32::try_from(month).expect("a month"),
@@ -189,11 +191,11 @@ mod tests {
     fn time_of_day_that_was_set_is_noticed_once() {
         let (start, noon) = (now(), Duration::from_secs(1_795_291_197));
         let at = |secs| start + Duration::from_secs(secs);
-        let mut course = ClockStepDetector::new(noon, start);
-        assert!(!course.is_left(noon + Duration::from_secs(61), at(60)));
+        let mut detector = ClockStepDetector::new(noon, start);
+        assert!(!detector.detect_step(noon + Duration::from_secs(61), at(60)));
         let set = noon - Duration::from_secs(3600);
-        assert!(course.is_left(set, at(60)));
-        assert!(!course.is_left(set + Duration::from_secs(5), at(65)));
+        assert!(detector.detect_step(set, at(60)));
+        assert!(!detector.detect_step(set + Duration::from_secs(5), at(65)));
     }
 
     #[test]

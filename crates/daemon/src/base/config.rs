@@ -92,11 +92,11 @@ pub struct KubernetesOptions {
     pub passphrases: Option<PassphraseReader>,
     /// How NetworkPolicies are enforced, if they are.
     pub policy: Option<policy::Settings>,
-    /// Whether this process has given way to another pod, and starts again only if that pod's daemon ends.
+    /// Whether this process has yielded the node to another pod, and starts again only if that pod's daemon ends.
     pub is_standby: bool,
     /// Whether the start went ahead without learning from the API server if this peer was removed.
     pub is_unchecked: bool,
-    /// Whether the daemon of another pod gave way for this one, and can take the node back.
+    /// Whether the daemon of another pod yielded the node to this one, and can take it back.
     pub follows_daemon: bool,
     /// The size of a new cluster, if the API server decides who creates the ring.
     pub founders: Option<kube::ring::Size>,
@@ -369,12 +369,13 @@ pub struct HttpOptions {
 /// Returns whether a listen address is reachable from other hosts.
 pub fn is_beyond_loopback(address: &str) -> bool {
     let address = address.strip_prefix("tcp://").unwrap_or(address);
-    let Some((host, _)) = address
-        .rsplit_once(':')
-        .filter(|_| !address.starts_with('/'))
-    else {
+    if address.starts_with('/') {
+        return false;
+    }
+    let Some((host, _)) = address.rsplit_once(':') else {
         return false;
     };
+
     let host = host.trim_start_matches('[').trim_end_matches(']');
     match host.parse::<IpAddr>() {
         Ok(ip) => !ip.is_loopback(),

@@ -77,8 +77,8 @@ pub fn write_counts() {
 }
 
 fn write_all(lines: Vec<Line>) {
-    for Line { level: of, text } in lines {
-        line(level(of), &text);
+    for Line { level, text } in lines {
+        line(level_name(level), &text);
     }
 }
 
@@ -139,6 +139,7 @@ fn parse_filter(text: &str) -> Result<Targets, FilterError> {
         "error" | "fatal" | "panic" => Some(LevelFilter::ERROR),
         _ => None,
     };
+
     let mut targets = Targets::new().with_default(LevelFilter::INFO);
     for part in text.split(',') {
         targets = match part.split_once('=') {
@@ -156,12 +157,14 @@ impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _context: Context<'_, S>) {
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let of = *event.metadata().level();
+
+        let level = *event.metadata().level();
         // Debug and trace lines are never rate limited.
-        let cause = CAUSE.get().filter(|_| of <= Level::INFO);
+        let cause = CAUSE.get().filter(|_| level <= Level::INFO);
         let cause = cause.map(|cause| fields.remote().unwrap_or(cause));
         let text = fields.render();
-        let line = Line { level: of, text };
+
+        let line = Line { level, text };
         let line = match cause {
             Some(cause) => limit().note(event.metadata().name(), cause, line, clock::now()),
             None => Some(line),
@@ -170,7 +173,7 @@ impl<S: Subscriber> Layer<S> for Lines {
     }
 }
 
-fn level(level: Level) -> &'static str {
+fn level_name(level: Level) -> &'static str {
     match level {
         Level::ERROR => "ERRO",
         Level::WARN => "WARN",
@@ -215,8 +218,8 @@ impl Fields {
     }
 
     fn take(&mut self, name: &str) -> Option<String> {
-        let at = self.others.iter().position(|(known, _)| *known == name)?;
-        Some(self.others.remove(at).1)
+        let index = self.others.iter().position(|(known, _)| *known == name)?;
+        Some(self.others.remove(index).1)
     }
 
     fn render(mut self) -> String {
@@ -227,15 +230,16 @@ impl Fields {
             let arrow = if conn.starts_with("->") { "" } else { "->" };
             let _ = write!(line, "{arrow}{conn}{colon} ");
         }
+
         let error = self.take("error");
         let phrase = PHRASES.iter().find(|(message, _)| *message == self.message);
         match phrase {
             Some((_, words)) => {
                 let mut words = (*words).to_owned();
                 for (name, value) in std::mem::take(&mut self.others) {
-                    let hole = format!("{{{name}}}");
-                    if words.contains(&hole) {
-                        words = words.replace(&hole, &value);
+                    let placeholder = format!("{{{name}}}");
+                    if words.contains(&placeholder) {
+                        words = words.replace(&placeholder, &value);
                     } else {
                         self.others.push((name, value));
                     }
@@ -244,6 +248,7 @@ impl Fields {
             }
             None => line.push_str(&self.message),
         }
+
         if let Some(error) = error {
             let _ = write!(line, ": {error}");
         }

@@ -21,6 +21,7 @@ pub(crate) fn try_notify(state: &str) -> io::Result<()> {
     let Some(path) = std::env::var_os("NOTIFY_SOCKET") else {
         return Ok(());
     };
+
     let bytes = std::os::unix::ffi::OsStrExt::as_bytes(path.as_os_str());
     let address = match bytes.strip_prefix(b"@") {
         Some(name) => UnixAddress::from_abstract_name(name)?,

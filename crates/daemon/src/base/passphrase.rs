@@ -16,6 +16,7 @@ pub fn stray_characters(password: &Password) -> Vec<String> {
     let before = &text[..text.len() - text.trim_start().len()];
     let after = &text[text.trim_end().len()..];
     let lines = text.trim().lines().count();
+
     let start = match before {
         "" => None,
         blanks if has_line_break(blanks) => Some("starts with an empty line"),
@@ -27,6 +28,7 @@ pub fn stray_characters(password: &Password) -> Vec<String> {
         "\r" => Some("ends with a carriage return"),
         _ => Some("ends with white space"),
     };
+
     let mark = (text.len() < whole.len()).then_some("starts with a byte order mark");
     let zeros = text
         .contains('\0')
@@ -46,7 +48,7 @@ pub(crate) fn remarks(primary: Option<&Password>, secondary: Option<&Password>) 
         let found = password.map(stray_characters).unwrap_or_default();
         found
             .into_iter()
-            .map(move |what| format!("the {name} {what}"))
+            .map(move |finding| format!("the {name} {finding}"))
     };
     about("passphrase", primary)
         .chain(about("secondary passphrase", secondary))

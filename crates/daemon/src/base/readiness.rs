@@ -6,7 +6,7 @@ use std::os::fd::OwnedFd;
 use tokio::io::Interest;
 use tokio::net::UnixDatagram;
 
-/// A copy of a non-blocking socket's descriptor. Tokio's general wrapper needs `unsafe`, and this one only polls too.
+/// A copy of a non-blocking socket's descriptor. Tokio's general wrapper needs `unsafe`, so a `UnixDatagram` does the polling.
 pub(crate) struct Readiness(UnixDatagram);
 
 impl Readiness {

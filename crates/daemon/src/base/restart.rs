@@ -17,9 +17,9 @@ const STOPPED: &str = "weft.stopped";
 /// Exists from a launch until the daemon is stopped.
 const LAUNCHED: &str = "launched";
 /// The file with the addresses of [`WeaveNeighbours`], one per line.
-const ORIGINALS: &str = "originals";
+const NEIGHBOURS_FILE: &str = "originals";
 /// The maximum number of addresses kept. The other peers are discovered through these.
-const ORIGINALS_MAX: usize = 64;
+const NEIGHBOURS_MAX: usize = 64;
 
 /// Makes the next start discard the effect of `connect`, `forget` and `dns-add`.
 pub fn mark_user_stop(state_dir: &Path) -> io::Result<()> {
@@ -52,7 +52,7 @@ pub(crate) fn is_restart(run_dir: &Path) -> bool {
 
 /// Removes the files that make the next start count as a restart.
 pub fn forget_launch(run_dir: &Path) {
-    for name in [LAUNCHED, ORIGINALS] {
+    for name in [LAUNCHED, NEIGHBOURS_FILE] {
         // The file usually does not exist.
         let _ = std::fs::remove_file(run_dir.join(name));
     }
@@ -72,17 +72,26 @@ impl WeaveNeighbours {
         if !is_restart(run_dir) {
             forget_launch(run_dir);
         }
-        let path = run_dir.join(ORIGINALS);
+
+        let path = run_dir.join(NEIGHBOURS_FILE);
         let text = std::fs::read_to_string(&path).unwrap_or_default();
         let former = text.lines().filter_map(|line| line.parse().ok());
         let written = BTreeSet::new();
-        (Self { path, written }, former.take(ORIGINALS_MAX).collect())
+        (
+            Self { path, written },
+            former.take(NEIGHBOURS_MAX).collect(),
+        )
     }
 
     /// Records the Weave Net neighbours in a snapshot of the forwarding table.
     pub(crate) fn follow(&mut self, table: &ForwardingTable) {
-        let lanes = table.neighbours.values().filter_map(|n| n.tunnels.fastdp());
-        let lanes = lanes.filter(|lane| !lane.has_checksums).take(ORIGINALS_MAX);
+        let lanes = table
+            .neighbours
+            .values()
+            .filter_map(|neighbour| neighbour.tunnels.fastdp());
+        let lanes = lanes
+            .filter(|lane| !lane.has_checksums)
+            .take(NEIGHBOURS_MAX);
         self.write(lanes.map(|lane| lane.remote_address.ip()).collect());
     }
 

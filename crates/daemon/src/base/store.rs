@@ -202,20 +202,21 @@ impl Store {
         directory: &Path,
         upgrades: &[Upgrade],
         known: u32,
-        ours: &str,
+        our_release: &str,
     ) -> Result<Self, StoreError> {
         let store = Self::of(&directory.join(FILE_NAME), known)?;
-        store.make_ours(upgrades, known, ours).map(|()| store)
+        store.adopt(upgrades, known, our_release).map(|()| store)
     }
 
     /// Adopts state that any release may have written: refuses a newer schema, or else backs up and migrates as needed.
-    fn make_ours(&self, upgrades: &[Upgrade], known: u32, ours: &str) -> Result<(), StoreError> {
+    fn adopt(&self, upgrades: &[Upgrade], known: u32, our_release: &str) -> Result<(), StoreError> {
         let written = 1 + u32::try_from(upgrades.len()).expect("few upgrades");
         let path = self.path.clone();
         let found: u32 = self.get(SCHEMA_KEY)?.unwrap_or(0);
         let release = self
             .get(RELEASE_KEY)?
             .unwrap_or_else(|| "unknown".to_owned());
+
         if found > known {
             return Err(StoreError::Newer {
                 path,
@@ -224,34 +225,41 @@ impl Store {
                 release,
             });
         }
+
         let schema = found.max(written);
         self.schema.store(schema, Ordering::Relaxed);
-        if found == schema && release == ours {
+        if found == schema && release == our_release {
             return Ok(());
         }
+
         if found > 0 {
-            let named = release.replace(|letter: char| !letter.is_ascii_alphanumeric(), ".");
-            self.back_up(&path.with_file_name(format!("{FILE_NAME}.{named}-schema-{found}")))?;
+            let name_part = release.replace(|letter: char| !letter.is_ascii_alphanumeric(), ".");
+            self.back_up(&path.with_file_name(format!("{FILE_NAME}.{name_part}-schema-{found}")))?;
         }
+
         let before = self.with(|cache| cache.records.clone());
-        let (mut upgraded, mut batch) = (before.clone(), self.batch());
+        let mut upgraded = before.clone();
+        let mut batch = self.batch();
         if found > 0 {
-            upgrades
-                .iter()
-                .skip(found as usize - 1)
-                .for_each(|upgrade| upgrade(&mut upgraded));
+            for upgrade in upgrades.iter().skip(found as usize - 1) {
+                upgrade(&mut upgraded);
+            }
         }
+
         batch.records = file::difference(&before, &upgraded);
         batch.put(SCHEMA_KEY, &schema);
-        batch.put(RELEASE_KEY, &ours);
+        batch.put(RELEASE_KEY, &our_release);
         if release == "0.1.0" {
-            UNKNOWN_TO_0_1_0.iter().for_each(|name| batch.remove(name));
+            for name in UNKNOWN_TO_0_1_0 {
+                batch.remove(name);
+            }
         }
         self.commit(&batch)
     }
 
     fn back_up(&self, backup: &Path) -> Result<(), StoreError> {
         self.close();
+
         let fresh = backup.with_added_extension("new");
         let copied = std::fs::copy(&self.path, &fresh)
             .and_then(|_| File::open(&fresh)?.sync_all())
@@ -260,6 +268,7 @@ impl Store {
             // A partial copy would only waste space.
             let _ = std::fs::remove_file(&fresh);
         }
+
         tracing::info!(backup = %backup.display(), "backed up the state written by another release");
         self.reload()?;
         let path = backup.to_owned();
@@ -277,6 +286,8 @@ impl Store {
             schema: schema.into(),
             failure: watch::Sender::new(None),
         };
+
+        // This publishes the failure of a file that could be read but not opened for writing.
         store.with(|_| ());
         store
     }
@@ -294,7 +305,7 @@ impl Store {
             return Ok(());
         }
         self.reload()?;
-        match self.make_ours(UPGRADES, SCHEMA_READ, RELEASE) {
+        match self.adopt(UPGRADES, SCHEMA_READ, RELEASE) {
             // The other process has just made a backup. A full disk is no reason to exit.
             Err(StoreError::Backup { .. } | StoreError::Write { .. }) => Ok(()),
             outcome => outcome,
@@ -362,17 +373,18 @@ impl Store {
         obstacle.map_or(Ok(()), |cause| Err(self.not_written(cause)))
     }
 
-    /// Archives this state as that of peer `was`, and opens the archived state of peer `now`, or else a new state. Also
+    /// Archives this state as that of peer `previous`, and opens the archived state of peer `next`, or else a new state. Also
     /// returns the path of the archive. No archive is ever overwritten.
     ///
     /// State without a peer name has never been used, and may be replaced.
     pub fn exchange(
         self,
-        was: Option<PeerName>,
-        now: PeerName,
+        previous: Option<PeerName>,
+        next: PeerName,
     ) -> Result<(Self, Option<PathBuf>), StoreError> {
         let path = self.path.clone();
         drop(self);
+
         let directory = path.parent().expect("a file in a directory");
         let rename = |from: &Path, to: &Path| {
             let renamed = std::fs::rename(from, to);
@@ -380,15 +392,17 @@ impl Store {
             let path = from.to_owned();
             synced.map_err(|cause| StoreError::File { path, cause })
         };
-        let aside = was.map(|was| free(Self::beside(directory, was)));
-        if let Some(aside) = &aside {
-            rename(&path, aside)?;
+
+        let archive = previous.map(|previous| unused_path(Self::beside(directory, previous)));
+        if let Some(archive) = &archive {
+            rename(&path, archive)?;
         }
-        let kept = Self::beside(directory, now);
-        if kept.exists() {
-            rename(&kept, &path)?;
+
+        let next_archive = Self::beside(directory, next);
+        if next_archive.exists() {
+            rename(&next_archive, &path)?;
         }
-        Ok((Self::open(directory)?, aside))
+        Ok((Self::open(directory)?, archive))
     }
 
     /// Returns the path at which a peer's state is archived while this host has another peer name.
@@ -412,6 +426,7 @@ impl Store {
                 .map(|(name, bytes)| (name.clone(), bytes.clone()))
                 .collect()
         });
+
         let parsed = found.into_iter().map(|(name, bytes)| {
             let value: serde_json::Value = self.value(&name, &bytes)?;
             Ok((name, value.to_string().into_bytes()))
@@ -458,7 +473,7 @@ impl Store {
         written.map_err(|cause| self.not_written(cause))
     }
 
-    /// Has the next commit, of any caller, include a batch. The caller commits the batch itself later, which then usually
+    /// Adds a batch to the next commit of any caller. The caller commits the batch itself later, which then usually
     /// needs no write. Until one of the two, the batch has no effect.
     pub fn stage(&self, batch: &Batch) {
         self.with(|cache| cache.stage(&batch.records));
@@ -509,7 +524,9 @@ impl Batch {
     /// Adds the records that [`Self::hand_over`] wrote. Returns `None` if the input is malformed.
     pub fn resume(mut self, from: &mut Reader<'_>) -> Option<Self> {
         for _ in 0..from.take::<usize>()? {
-            let (name, is_put, bytes) = (from.take()?, from.take::<bool>()?, from.bytes()?);
+            let name = from.take()?;
+            let is_put = from.take::<bool>()?;
+            let bytes = from.bytes()?;
             self.records.insert(name, is_put.then(|| bytes.to_vec()));
         }
         Some(self)
@@ -541,7 +558,7 @@ impl Batch {
 }
 
 /// Returns `path` if it does not exist, or else the first unused path with a numeric suffix.
-fn free(path: PathBuf) -> PathBuf {
+fn unused_path(path: PathBuf) -> PathBuf {
     let numbered = (2..).map(|number| PathBuf::from(format!("{}.{number}", path.display())));
     let mut paths = std::iter::once(path.clone()).chain(numbered);
     paths.find(|path| !path.exists()).unwrap_or(path)

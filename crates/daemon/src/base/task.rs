@@ -50,7 +50,7 @@ pub struct Tasks {
 #[derive(Debug, Default)]
 struct Gate {
     /// Read-locked while a task is being polled.
-    is_shut: RwLock<bool>,
+    is_closed: RwLock<bool>,
     waiting: Mutex<Vec<Waker>>,
 }
 
@@ -78,7 +78,7 @@ impl Tasks {
                 Ok(Err(error)) => End::failed(name, error),
                 Err(panic) => End::panicked(name, &*panic),
             };
-            tasks.tell(end);
+            tasks.record_end(end);
         })
     }
 
@@ -99,7 +99,7 @@ impl Tasks {
     /// Runs a future and reports a panic in it.
     async fn watched(self, name: &'static str, future: impl Future<Output = ()>) {
         if let Err(panic) = catch(&self.gate, future).await {
-            self.tell(End::panicked(name, &*panic));
+            self.record_end(End::panicked(name, &*panic));
         }
     }
 
@@ -107,7 +107,7 @@ impl Tasks {
     pub fn pause(&self) -> Pause {
         *self
             .gate
-            .is_shut
+            .is_closed
             .write()
             .unwrap_or_else(PoisonError::into_inner) = true;
         Pause(Arc::clone(&self.gate))
@@ -135,7 +135,7 @@ impl Tasks {
                 Ok(()) => End::Returned(name),
                 Err(panic) => End::panicked(name, &*panic),
             };
-            tasks.tell(end);
+            tasks.record_end(end);
         })?;
         Ok(())
     }
@@ -148,7 +148,7 @@ impl Tasks {
         end.expect("that is what was waited for")
     }
 
-    fn tell(&self, end: End) {
+    fn record_end(&self, end: End) {
         self.first_end.send_if_modified(|first| {
             let is_first = first.is_none();
             if is_first {
@@ -186,7 +186,7 @@ impl Drop for Pause {
     fn drop(&mut self) {
         *self
             .0
-            .is_shut
+            .is_closed
             .write()
             .unwrap_or_else(PoisonError::into_inner) = false;
         let mut waiting = self
@@ -215,7 +215,7 @@ pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + '
     // Boxed, as in `start`.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     match tokio::task::spawn_blocking(work).await {
-        Ok(made) => *made.downcast().expect("it is what the work made"),
+        Ok(result) => *result.downcast().expect("it is what the work made"),
         Err(error) => {
             // If it was not a panic, the runtime is shutting down and will drop the caller.
             pass_panic_on(Err(error));
@@ -242,8 +242,11 @@ fn start(future: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
 async fn catch<T>(gate: &Gate, future: impl Future<Output = T>) -> Result<T, Box<dyn Any + Send>> {
     let mut future = Box::pin(future);
     poll_fn(|context| {
-        let is_shut = gate.is_shut.read().unwrap_or_else(PoisonError::into_inner);
-        if *is_shut {
+        let is_closed = gate
+            .is_closed
+            .read()
+            .unwrap_or_else(PoisonError::into_inner);
+        if *is_closed {
             gate.waiting
                 .lock()
                 .unwrap_or_else(PoisonError::into_inner)
@@ -268,7 +271,7 @@ mod tests {
     use super::*;
 
     /// Returns the exit message of the daemon if `future` is one of its essential tasks.
-    async fn said(future: impl Future<Output = io::Result<()>> + Send + 'static) -> String {
+    async fn exit_message(future: impl Future<Output = io::Result<()>> + Send + 'static) -> String {
         let tasks = Tasks::default();
         let _task = tasks.keep("accept", future);
         tasks.first_end().await.to_string()
@@ -276,14 +279,17 @@ mod tests {
 
     #[tokio::test]
     async fn essential_task_that_ends_is_named_with_its_reason() {
-        assert_eq!(said(async { Ok(()) }).await, "accept ended");
+        assert_eq!(exit_message(async { Ok(()) }).await, "accept ended");
         let failing = async { Err(io::Error::other("no descriptors left")) };
-        assert_eq!(said(failing).await, "accept: no descriptors left");
+        assert_eq!(exit_message(failing).await, "accept: no descriptors left");
         let panicking = async {
             yield_now().await;
             panic!("{} waits", "nobody");
         };
-        assert_eq!(said(panicking).await, "accept panicked: nobody waits");
+        assert_eq!(
+            exit_message(panicking).await,
+            "accept panicked: nobody waits"
+        );
     }
 
     #[tokio::test]
@@ -336,6 +342,6 @@ mod tests {
             }
             Ok(())
         };
-        assert_eq!(said(owner).await, "accept panicked: no claim");
+        assert_eq!(exit_message(owner).await, "accept panicked: no claim");
     }
 }

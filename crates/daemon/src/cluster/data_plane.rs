@@ -22,6 +22,7 @@ pub(crate) fn start(
     let (plane_config, has_vxlan) = config(mesh, host, name, node_config)?;
     let started = Plane::start(plane_config).map_err(|why| mesh_bind_error(why, mesh.port));
     let (plane, events) = started.context("starting the data plane (UDP)")?;
+
     node_config.mesh.short_id = plane.short_id();
     offer_fastdp(node_config, plane.has_fastdp() && has_vxlan);
     Ok((plane, events))
@@ -47,20 +48,25 @@ fn config(
     name: PeerName,
     node_config: &mut node::Config,
 ) -> anyhow::Result<(plane::Config, bool)> {
-    let no_ipsec = probe_ipsec(mesh, host);
-    node_config.has_ipsec = host.fastdp && mesh.password.is_some() && no_ipsec.is_none();
+    let ipsec_error = probe_ipsec(mesh, host);
+    node_config.has_ipsec = host.fastdp && mesh.password.is_some() && ipsec_error.is_none();
     let has_vxlan =
         node_config.has_ipsec || mesh.password.is_none() || !mesh.trusted_subnets.is_empty();
+
     let wireguard = encrypted_paths::wireguard(mesh, host);
-    let carries = has_vxlan || wireguard.as_ref().is_some_and(|of| of.prefers_kernel);
+    let can_tunnel = has_vxlan
+        || wireguard
+            .as_ref()
+            .is_some_and(|config| config.prefers_kernel);
     let fastdp = host.fastdp.then(|| plane::FastdpConfig {
         gso_max_bytes: gso_max_bytes(mesh, host),
         has_proxy_arp: host.arp_answers,
         mac_table_size: host.mac_table_size,
-        can_tunnel: carries,
+        can_tunnel,
         restart_grace: host.restart_grace.unwrap_or(plane::DEFAULT_RESTART_GRACE),
-        ipsec_exempt: (node_config.has_ipsec || !carries).then(|| mesh.trusted_subnets.clone()),
+        ipsec_exempt: (node_config.has_ipsec || !can_tunnel).then(|| mesh.trusted_subnets.clone()),
     });
+
     let plane_config = plane::Config {
         bridge_mtu_bytes: bridge_mtu_bytes(&host.bridge)?,
         listen: mesh.listen,
@@ -70,7 +76,7 @@ fn config(
         has_lanes: mesh.flow_lanes,
         copies_dscp: mesh.copy_dscp,
         fastdp,
-        ipsec_error: no_ipsec,
+        ipsec_error,
         wireguard,
     };
     node_config.mtu_bytes = plane_config.bridge_mtu_bytes;
@@ -88,20 +94,22 @@ pub(crate) const fn gso_max_bytes(mesh: &MeshOptions, host: &HostOptions) -> u32
 
 /// Returns why IPsec is unavailable, if the options call for it.
 fn probe_ipsec(mesh: &MeshOptions, host: &HostOptions) -> Option<String> {
-    let why = (host.fastdp && mesh.password.is_some())
-        .then(linux::datapath::ipsec::check_support)?
-        .err()?;
+    if !host.fastdp || mesh.password.is_none() {
+        return None;
+    }
+
+    let why = linux::datapath::ipsec::check_support().err()?;
     // Only Weave Net peers need IPsec; once one connects, its absence is reported as a health condition.
     tracing::debug!(%why, "IPsec is not available");
     Some(why.to_string())
 }
 
 /// Advertises the fast datapath to peers if it is available.
-fn offer_fastdp(config: &mut node::Config, is_there: bool) {
-    if is_there {
+fn offer_fastdp(config: &mut node::Config, is_available: bool) {
+    if is_available {
         config.tunnels.insert(0, Kind::Fastdp);
-        let more = Capabilities::from_iter([Capability::Fastdp]);
-        config.capabilities = config.capabilities.union(&more);
+        let fastdp = Capabilities::from_iter([Capability::Fastdp]);
+        config.capabilities = config.capabilities.union(&fastdp);
         tracing::info!("Bridge type is bridged_fastdp");
     } else {
         tracing::info!("Bridge type is bridge");

@@ -23,7 +23,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::ops::ControlFlow;
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use mesh::LinkSeed;
 use names::ZoneChange;
@@ -56,6 +56,8 @@ pub const SHORT_ID: &str = "short_id";
 const REQUESTS_MAX: usize = 256;
 /// The maximum number of link events, and of tunnel events, handled per turn.
 const EVENTS_PER_TURN: usize = 64;
+/// How long the node's random generator runs before it is reseeded.
+const RESEED_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A callback for every DNS name that is added or removed. It is called in order, before the reply to the request that
 /// caused the change, and must not block.
@@ -69,9 +71,9 @@ pub struct Driver {
     plane: Box<dyn DataPlane>,
     names: NamesReader,
     /// Detects jumps of the wall clock.
-    course: ClockStepDetector,
+    clock_steps: ClockStepDetector,
     /// When the node's random generator is next reseeded. The loop does not wake up for this.
-    stir_at: Instant,
+    reseed_at: Instant,
     requests: mpsc::Receiver<Request>,
     shared: Arc<Shared>,
     replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
@@ -112,6 +114,7 @@ impl Driver {
         let (snapshots, snapshot_reader) = published();
         let (counts, counts_reader) = published();
         let handle = Handle::new(sender, snapshot_reader, counts_reader);
+
         let driver = Self {
             has_unsaved: node.ipam().is_some_and(ipam::Ipam::is_unsaved),
             node,
@@ -119,8 +122,8 @@ impl Driver {
             link_events,
             plane,
             names,
-            course: ClockStepDetector::new(clock::unix_time(), clock::now()),
-            stir_at: clock::now(),
+            clock_steps: ClockStepDetector::new(clock::unix_time(), clock::now()),
+            reseed_at: clock::now(),
             requests,
             shared: handle.shared(),
             replies: BTreeMap::new(),
@@ -137,15 +140,15 @@ impl Driver {
     /// Runs until the data plane stops or a channel is closed. Dropping the future closes all links. Pending requests
     /// fail with the reason.
     pub async fn run(mut self) -> Result<(), StopReason> {
-        let result = self.turn_for_ever().await;
+        let result = self.run_turns().await;
         if let Err(error) = &result {
             self.shared.stop(&error.to_string());
         }
         result
     }
 
-    async fn turn_for_ever(&mut self) -> Result<(), StopReason> {
-        self.carry_out();
+    async fn run_turns(&mut self) -> Result<(), StopReason> {
+        self.execute_outputs();
         while self.turn().await?.is_continue() {}
         Ok(())
     }
@@ -155,6 +158,7 @@ impl Driver {
         let wake = self.wait().await;
         self.reseed();
         self.recover_store();
+
         match wake {
             Wake::Link(event) => self.handle_link(event),
             Wake::Plane(event) => self.handle_plane(event?),
@@ -162,29 +166,33 @@ impl Driver {
             Wake::Cancelled | Wake::ViewWanted | Wake::Timeout => {}
             Wake::Closed => return Ok(ControlFlow::Break(())),
         }
-        self.take_what_waits();
-        self.do_what_is_due();
-        self.carry_out();
+
+        self.drain_inputs();
+        self.handle_timers();
+        self.execute_outputs();
         self.publish();
+
         if let Some(freeze) = self.freeze.take() {
-            self.stand_still(freeze).await;
+            self.freeze_for_handover(freeze).await;
         }
         Ok(ControlFlow::Continue(()))
     }
 
     /// Freezes for a handover: feeds the node everything read from links, replies with its state, and waits until the
     /// [`Frozen`] is dropped.
-    async fn stand_still(&mut self, Freeze { insists, reply }: Freeze) {
+    async fn freeze_for_handover(&mut self, Freeze { insists, reply }: Freeze) {
         let _pause = self.links.pause();
         while let Ok(event) = self.link_events.try_recv() {
             self.handle_link(event);
         }
-        self.carry_out();
+        self.execute_outputs();
+
         if !insists && !self.node.is_at_rest() {
             return;
         }
+
         self.node.prepare_handover(clock::now());
-        self.carry_out();
+        self.execute_outputs();
         let (record, links) = self.node.hand_over(clock::now());
         let with_socket = |link| {
             self.links
@@ -192,6 +200,7 @@ impl Driver {
                 .map(|(stream, unsent)| (link, stream, unsent))
         };
         let links = links.into_iter().filter_map(with_socket).collect();
+
         let (_thaw, thawed) = oneshot::channel();
         // Both oneshot channels also complete when their other end is dropped.
         drop(reply.send(Frozen {
@@ -207,6 +216,7 @@ impl Driver {
         let is_failing = self.store_failure.borrow_and_update().is_some();
         let retry = (is_failing || self.has_unsaved).then(|| clock::now() + RETRY_PAUSE);
         let timeout = timeout.into_iter().chain(retry).min();
+
         tokio::select! {
             _ = self.store_failure.changed() => Wake::Timeout,
             event = self.link_events.recv() => event.map_or(Wake::Closed, Wake::Link),
@@ -232,34 +242,37 @@ impl Driver {
     /// Reseeds the node, so that its random numbers derive from system entropy that is at most one second old.
     fn reseed(&mut self) {
         let now = clock::now();
-        if self.stir_at <= now
+        if self.reseed_at <= now
             && let Ok(fresh) = random::link_seed()
         {
             self.node.reseed(&fresh);
-            self.stir_at = now + std::time::Duration::from_secs(1);
+            self.reseed_at = now + RESEED_INTERVAL;
         }
     }
 
     /// Feeds the node the pending inputs, up to the per-turn limits.
-    fn take_what_waits(&mut self) {
+    fn drain_inputs(&mut self) {
         for id in self.shared.take_cancelled() {
             // An unknown request was already answered, or is skipped when it is dequeued.
             if self.replies.remove(&id).is_some() {
                 self.feed(Input::Cancelled(id));
             }
         }
+
         for _ in 1..REQUESTS_MAX {
             let Ok(request) = self.requests.try_recv() else {
                 break;
             };
             self.handle_request(request);
         }
+
         for _ in 1..EVENTS_PER_TURN {
             let Ok(event) = self.link_events.try_recv() else {
                 break;
             };
             self.handle_link(event);
         }
+
         for _ in 1..EVENTS_PER_TURN {
             // If the data plane has stopped, the next `wait` reports it.
             let Ok(Some(event)) = self.plane.try_event() else {
@@ -270,9 +283,10 @@ impl Driver {
     }
 
     /// Handles clock jumps and expired timers. It runs in every turn, so that load cannot starve timers.
-    fn do_what_is_due(&mut self) {
-        let (now, unix_time) = (clock::now(), clock::unix_time());
-        if self.course.is_left(unix_time, now) {
+    fn handle_timers(&mut self) {
+        let now = clock::now();
+        let unix_time = clock::unix_time();
+        if self.clock_steps.detect_step(unix_time, now) {
             self.feed(Input::Clock(unix_time));
         }
         if self.node.poll_timeout().is_some_and(|(at, _)| at <= now) {
@@ -292,11 +306,13 @@ impl Driver {
                 ) {
                     self.links.forget_silence();
                 }
+
                 if let Err(error) = self.write_ahead(id, &command) {
                     let refusal = names::AddError::NotSaved(error.to_string());
                     // The caller may have stopped waiting.
                     return drop(reply.send(Reply::Names(Err(refusal))));
                 }
+
                 self.replies.insert(id, reply);
                 self.feed(Input::Command { id, command });
             }
@@ -306,7 +322,7 @@ impl Driver {
             }
             Request::Freeze(freeze) => self.freeze = Some(freeze),
             // A request that is no longer pending was already answered.
-            Request::TakeBack(id) => {
+            Request::Cancel(id) => {
                 if self.replies.contains_key(&id) {
                     self.feed(Input::Cancelled(id));
                 }
@@ -336,17 +352,18 @@ impl Driver {
     fn handle_link(&mut self, event: LinkEvent) {
         let input = match event {
             LinkEvent::Accepted(stream, remote) => {
-                let link = self.links.sort(stream, remote);
-                return link
-                    .into_iter()
-                    .for_each(|it| self.handle_link(LinkEvent::Inbound(it, remote)));
+                if let Some(stream) = self.links.sort(stream, remote) {
+                    self.handle_link(LinkEvent::Inbound(stream, remote));
+                }
+                return;
             }
             LinkEvent::StreamAccepted(token, stream) => {
-                let link = self.links.redeem(&token);
-                return link
-                    .into_iter()
-                    .zip(stream.into_std())
-                    .for_each(|(link, it)| self.plane.set_stream(link, Some(it)));
+                if let Some(link) = self.links.redeem(&token)
+                    && let Ok(stream) = stream.into_std()
+                {
+                    self.plane.set_stream(link, Some(stream));
+                }
+                return;
             }
             LinkEvent::StreamDialled(link, stream) => {
                 return self.plane.set_stream(link, stream.into_std().ok());
@@ -357,7 +374,8 @@ impl Driver {
                     return;
                 };
                 let link = self.links.adopt(stream);
-                let (local, remote) = (canonical(local), canonical(remote));
+                let local = canonical(local);
+                let remote = canonical(remote);
                 Input::LinkAccepted {
                     link,
                     local,
@@ -406,7 +424,7 @@ impl Driver {
     }
 
     fn start_link(&mut self, link: LinkId, stream: TcpStream) -> Input {
-        match start_of(&stream) {
+        match link_parameters(&stream) {
             Ok((local, remote, seed)) => {
                 self.links.run(link, stream);
                 Input::LinkConnected {
@@ -428,7 +446,8 @@ impl Driver {
 
     fn feed(&mut self, input: Input) {
         self.shared.note_change();
-        let (cause, now) = (self.cause(&input), clock::now());
+        let cause = self.cause(&input);
+        let now = clock::now();
         match cause {
             Some(cause) => log::because_of(cause, || self.node.handle_input(input, now)),
             None => self.node.handle_input(input, now),
@@ -465,23 +484,24 @@ impl Driver {
 
     /// Executes the node's outputs of this turn. Links with a full send queue are closed here, which may produce
     /// further outputs.
-    fn carry_out(&mut self) {
+    fn execute_outputs(&mut self) {
         while !self.node.turn().is_empty() {
             let outputs = self.node.end_turn(|records| {
-                let kept = keep(&self.store, records);
+                let committed = commit_records(&self.store, records);
                 self.shared.note_commits(self.store.commits());
-                self.has_unsaved |= kept.is_err();
-                kept.map_err(|error| error.to_string())
+                self.has_unsaved |= committed.is_err();
+                committed.map_err(|error| error.to_string())
             });
-            self.carry_out_all(outputs);
+            self.execute_all(outputs);
         }
     }
 
-    fn carry_out_all(&mut self, outputs: impl IntoIterator<Item = Output>) {
+    fn execute_all(&mut self, outputs: impl IntoIterator<Item = Output>) {
         let mut broken = BTreeSet::new();
         for output in outputs {
-            broken.extend(self.carry_out_one(output));
+            broken.extend(self.execute(output));
         }
+
         for link in broken {
             if self.links.contains(link) {
                 self.links.close(link);
@@ -499,7 +519,7 @@ impl Driver {
     }
 
     /// Executes one output. Returns the link if its send queue is full.
-    fn carry_out_one(&mut self, output: Output) -> Option<LinkId> {
+    fn execute(&mut self, output: Output) -> Option<LinkId> {
         match output {
             Output::Dial { link, remote } => self.links.dial(link, remote),
             Output::DialDirect { link, port, remote } => self.links.dial_direct(link, port, remote),
@@ -533,16 +553,18 @@ impl Driver {
             }
             Output::Reply { id, reply } => {
                 let name = self.written_ahead.remove(&id);
-                if let Some(name) = name.filter(|_| !matches!(reply, Reply::Names(Ok(1..)))) {
+                if let Some(name) = name
+                    && !matches!(reply, Reply::Names(Ok(1..)))
+                {
+                    // The name was stored but not added, so it is removed again.
+                    let removal = Record::Name {
+                        name,
+                        is_live: false,
+                    };
                     // The store has logged a failure.
-                    let _ = keep(
-                        &self.store,
-                        vec![Record::Name {
-                            name,
-                            is_live: false,
-                        }],
-                    );
+                    let _ = commit_records(&self.store, vec![removal]);
                 }
+
                 if let Some(sender) = self.replies.remove(&id) {
                     // The caller may have stopped waiting.
                     let _ = sender.send(reply);
@@ -563,7 +585,7 @@ impl Drop for Driver {
 }
 
 /// Commits records atomically. After an error, the store retries the write.
-fn keep(store: &Store, records: Vec<Record>) -> Result<(), StoreError> {
+fn commit_records(store: &Store, records: Vec<Record>) -> Result<(), StoreError> {
     let mut batch = store.batch();
     for record in records {
         match record {
@@ -578,7 +600,8 @@ fn keep(store: &Store, records: Vec<Record>) -> Result<(), StoreError> {
 }
 
 /// Returns the local address, the remote address and a random seed for a link whose dial succeeded.
-fn start_of(stream: &TcpStream) -> io::Result<(SocketAddr, SocketAddr, LinkSeed)> {
-    let (local, remote) = (stream.local_addr()?, stream.peer_addr()?);
+fn link_parameters(stream: &TcpStream) -> io::Result<(SocketAddr, SocketAddr, LinkSeed)> {
+    let local = stream.local_addr()?;
+    let remote = stream.peer_addr()?;
     Ok((canonical(local), canonical(remote), random::link_seed()?))
 }

@@ -19,15 +19,16 @@ const SOCKET_NAME: &str = "weft.wg.sock";
 /// by the eBPF programs.
 pub(crate) fn wireguard(mesh: &MeshOptions, host: &HostOptions) -> Option<WireguardConfig> {
     mesh.password.as_ref()?;
-    let may_be_kernels = host.kernel_wireguard && host.fastdp && mesh.listen.is_none();
+    let is_kernel_allowed = host.kernel_wireguard && host.fastdp && mesh.listen.is_none();
     let socket = if host.run_dir == Path::new(DEFAULT_RUN_DIR) {
         plane::default_socket()
     } else {
         host.run_dir.join(SOCKET_NAME)
     };
+
     Some(WireguardConfig {
         range: mesh.tunnel_range,
-        prefers_kernel: may_be_kernels && linux::datapath::wireguard::is_supported(),
+        prefers_kernel: is_kernel_allowed && linux::datapath::wireguard::is_supported(),
         socket: Some(socket),
     })
 }
@@ -37,7 +38,9 @@ pub(crate) fn offer(config: &mut node::Config, mesh: &MeshOptions, plane: &Plane
     if mesh.password.is_none() {
         return;
     }
-    let (costs, interface) = (costs(store), plane.wireguard());
+
+    let costs = costs(store);
+    let interface = plane.wireguard();
     let wireguard = interface.map_or("none", |interface| implementation_name(interface.is_kernel));
     tracing::info!(
         wireguard,
@@ -46,16 +49,14 @@ pub(crate) fn offer(config: &mut node::Config, mesh: &MeshOptions, plane: &Plane
         secretbox_ns = costs.secretbox_ns,
         "encryption cost per packet"
     );
-    let (wish, port) = (mesh.encrypted_path, mesh.port);
-    make(
-        config,
-        PathOffer {
-            preference: wish,
-            costs,
-            port,
-            interface,
-        },
-    );
+
+    let offer = PathOffer {
+        preference: mesh.encrypted_path,
+        costs,
+        port: mesh.port,
+        interface,
+    };
+    make(config, offer);
 }
 
 /// Adds the offer to the node's configuration.
@@ -69,9 +70,9 @@ pub(crate) fn make(config: &mut node::Config, offer: PathOffer) {
 /// if there are none.
 fn costs(store: &Store) -> CryptoCosts {
     let conditions = conditions();
-    if let Ok(Some((then, [wireguard_ns, aes_gcm_ns, secretbox_ns]))) =
+    if let Ok(Some((measured_under, [wireguard_ns, aes_gcm_ns, secretbox_ns]))) =
         store.get::<(String, [u32; 3])>(COSTS)
-        && then == conditions
+        && measured_under == conditions
     {
         return CryptoCosts {
             wireguard_ns,
@@ -79,6 +80,7 @@ fn costs(store: &Store) -> CryptoCosts {
             secretbox_ns,
         };
     }
+
     let costs = plane::measure_costs();
     let numbers = [costs.wireguard_ns, costs.aes_gcm_ns, costs.secretbox_ns];
     store.put_eventually(COSTS, &(conditions, numbers));
@@ -87,18 +89,20 @@ fn costs(store: &Store) -> CryptoCosts {
 
 /// Returns a fingerprint of the first CPU's model and features, and of the running binary.
 fn conditions() -> String {
-    const TELLING: [&str; 5] = [
+    const IDENTIFYING_KEYS: [&str; 5] = [
         "model name",
         "flags",
         "CPU implementer",
         "CPU part",
         "Features",
     ];
-    let all = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let first = all.lines().take_while(|line| !line.is_empty());
-    let telling = first.filter(|line| TELLING.iter().any(|key| line.starts_with(key)));
+
+    let cpuinfo = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let first_cpu = cpuinfo.lines().take_while(|line| !line.is_empty());
+    let identifying =
+        first_cpu.filter(|line| IDENTIFYING_KEYS.iter().any(|key| line.starts_with(key)));
     let build = std::fs::metadata("/proc/self/exe").map(|file| (file.len(), file.mtime()));
-    format!("{:?} {}", build.ok(), String::from_iter(telling))
+    format!("{:?} {}", build.ok(), String::from_iter(identifying))
 }
 
 #[cfg(test)]
@@ -110,8 +114,10 @@ mod tests {
     fn costs_are_remembered_for_this_processor_and_build_only() {
         let directory = Scratch::new("costs");
         let store = Store::open(directory.path()).expect("open");
-        for (then, is_believed) in [(conditions(), true), ("others".to_owned(), false)] {
-            store.put(COSTS, &(then, [1_u32; 3])).expect("put");
+        for (measured_under, is_believed) in [(conditions(), true), ("others".to_owned(), false)] {
+            store
+                .put(COSTS, &(measured_under, [1_u32; 3]))
+                .expect("put");
             assert_eq!(costs(&store).wireguard_ns == 1, is_believed);
         }
     }

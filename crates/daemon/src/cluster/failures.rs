@@ -21,10 +21,12 @@ pub(crate) fn conditions(mesh: &MeshStatus, removed: &BTreeSet<IpAddr>) -> Vec<C
             TargetState::Connecting | TargetState::Waiting { .. } => None,
         });
     let errors: BTreeMap<_, _> = errors.collect();
+
     let inbound = mesh.connections.iter().filter(|link| !link.outbound);
     let mut accounted: BTreeSet<IpAddr> = inbound.map(|link| link.remote_address.ip()).collect();
     accounted.extend(removed);
-    let mut found = Vec::new();
+
+    let mut conditions = Vec::new();
     for (text, addresses) in &mesh.resolved {
         // One working direction, at any of its addresses, is enough.
         if addresses
@@ -33,47 +35,40 @@ pub(crate) fn conditions(mesh: &MeshStatus, removed: &BTreeSet<IpAddr>) -> Vec<C
         {
             continue;
         }
+
         let failures = addresses
             .iter()
             .filter_map(|address| Some((FailureCause::from_error(errors[address])?, address)));
         let Some((cause, address)) = failures.min() else {
             continue;
         };
+
         let peer = if text.contains(&address.ip().to_string()) {
             format!("peer {address}")
         } else {
             format!("peer {} at {address}", printable(text))
         };
-        found.push(condition(cause, &peer, errors[address]));
-        accounted.extend(
-            (!matches!(cause, FailureCause::Refused | FailureCause::Unreachable))
-                .then_some(address.ip()),
-        );
+        conditions.push(condition(cause, &peer, errors[address]));
+        if !matches!(cause, FailureCause::Refused | FailureCause::Unreachable) {
+            accounted.insert(address.ip());
+        }
     }
+
     for text in &mesh.unresolved {
-        found.push(
-            Condition::new(
-                Kind::PeersUnresolved,
-                format!("cannot resolve peer {}", printable(text)),
-            )
-            .about(text),
-        );
+        let message = format!("cannot resolve peer {}", printable(text));
+        conditions.push(Condition::new(Kind::PeersUnresolved, message).about(text));
     }
-    for (ip, cause) in mesh
-        .rejected
-        .iter()
-        .filter(|(ip, _)| !accounted.contains(ip))
-    {
-        found.push(condition(
-            *cause,
-            &format!("{ip}, which tried to connect,"),
-            "",
-        ));
+
+    for (ip, cause) in &mesh.rejected {
+        if !accounted.contains(ip) {
+            let peer = format!("{ip}, which tried to connect,");
+            conditions.push(condition(*cause, &peer, ""));
+        }
     }
-    found
+    conditions
 }
 
-/// Returns the most likely reason why other peers are missing. Rejected strangers count only if no peer is configured.
+/// Returns the most likely reason why other peers are missing. Rejected unknown hosts count only if no peer is configured.
 pub(crate) fn main_reason(mesh: &MeshStatus) -> Option<Condition> {
     let mut own = mesh.clone();
     own.rejected.retain(|(ip, _)| {

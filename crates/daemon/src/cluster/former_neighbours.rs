@@ -19,13 +19,13 @@ use crate::base::{clock, task};
 const RECORD: &str = "former_neighbours";
 /// The most addresses that are stored.
 const ADDRESSES_MAX: usize = 8;
-/// How long fewer neighbours must last to replace the record. A host that loses its network loses them one by one.
+/// How long a smaller set of neighbours must last to replace the stored one. A host that loses its network loses them one by one.
 const SHRINK_AFTER: Duration = Duration::from_secs(60);
 /// How long the configured peers get to answer, and the longest interval between later dials.
 const BACKOFF_MIN: Duration = Duration::from_secs(3);
 const BACKOFF_MAX: Duration = Duration::from_secs(60);
-/// The shortest interval between two looks at the connections.
-const PAUSE: Duration = Duration::from_secs(1);
+/// The shortest interval between two checks of the connections.
+const CHECK_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 /// What the task does next.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,8 +36,10 @@ enum Action {
 
 struct FormerNeighbours {
     stored: BTreeSet<IpAddr>,
-    /// The addresses of the present neighbours, and since when they have been these.
-    present: (BTreeSet<IpAddr>, Instant),
+    /// The addresses of the present neighbours.
+    present: BTreeSet<IpAddr>,
+    /// When `present` last changed.
+    changed_at: Instant,
     /// How long after that the next dial is due, if there are no neighbours.
     dial_after: Duration,
 }
@@ -46,16 +48,21 @@ impl FormerNeighbours {
     fn new(stored: BTreeSet<IpAddr>, now: Instant) -> Self {
         Self {
             stored,
-            present: (BTreeSet::new(), now),
+            present: BTreeSet::new(),
+            changed_at: now,
             dial_after: BACKOFF_MIN,
         }
     }
 
     fn observe(&mut self, present: BTreeSet<IpAddr>, now: Instant) -> Option<Action> {
-        if present != self.present.0 {
-            (self.present, self.dial_after) = ((present, now), BACKOFF_MIN);
+        if present != self.present {
+            self.present = present;
+            self.changed_at = now;
+            self.dial_after = BACKOFF_MIN;
         }
-        let (present, lasted) = (&self.present.0, now - self.present.1);
+
+        let present = &self.present;
+        let lasted = now - self.changed_at;
         if present.is_empty() {
             if lasted < self.dial_after {
                 return None;
@@ -63,6 +70,7 @@ impl FormerNeighbours {
             self.dial_after = lasted + lasted.min(BACKOFF_MAX);
             return Some(Action::Dial);
         }
+
         if *present == self.stored || present.len() < self.stored.len() && lasted < SHRINK_AFTER {
             return None;
         }
@@ -72,19 +80,17 @@ impl FormerNeighbours {
 
     /// Returns how long nothing is due, unless the connections change.
     fn idle_time(&self, now: Instant) -> Duration {
-        if !self.present.0.is_empty() {
+        if !self.present.is_empty() {
             return SHRINK_AFTER;
         }
-        (self.present.1 + self.dial_after).saturating_duration_since(now)
+        (self.changed_at + self.dial_after).saturating_duration_since(now)
     }
 }
 
 /// Forgets the addresses, for a host that may be joining another network.
 pub(crate) fn forget(store: &Store) {
-    if store
-        .get::<BTreeSet<IpAddr>>(RECORD)
-        .is_ok_and(|it| it.is_some_and(|it| !it.is_empty()))
-    {
+    let stored = store.get::<BTreeSet<IpAddr>>(RECORD).ok().flatten();
+    if stored.is_some_and(|addresses| !addresses.is_empty()) {
         store.put_eventually(RECORD, &[""; 0]);
     }
 }
@@ -96,28 +102,41 @@ pub(crate) async fn watch(driver: Handle, store: Arc<Store>) {
     let mut changes = driver.peer_changes();
     while let Ok(snapshot) = driver.snapshot().await {
         let mesh = task::run_blocking(move || snapshot.own_status(clock::now()).mesh).await;
-        let lasting = mesh.connections.iter().filter(|it| it.is_listed);
-        let present = lasting.map(|it| it.remote_address.ip()).take(ADDRESSES_MAX);
+        let listed = mesh
+            .connections
+            .iter()
+            .filter(|connection| connection.is_listed);
+        let present = listed
+            .map(|connection| connection.remote_address.ip())
+            .take(ADDRESSES_MAX);
+
         match neighbours.observe(present.collect(), clock::now()) {
             Some(Action::Store) => {
-                let (store, addresses) = (Arc::clone(&store), neighbours.stored.clone());
+                let store = Arc::clone(&store);
+                let addresses = neighbours.stored.clone();
                 task::run_blocking(move || store.put_eventually(RECORD, &addresses)).await;
             }
             // The driver's end shows in the next snapshot.
             Some(Action::Dial) => drop(driver.ask(worth_dialling(&neighbours.stored, &mesh)).await),
             None => {}
         }
-        tokio::time::sleep(PAUSE).await;
+
+        tokio::time::sleep(CHECK_INTERVAL_MIN).await;
         let _ = tokio::time::timeout(neighbours.idle_time(clock::now()), changes.changed()).await;
     }
 }
 
-/// Configured peers have their own backoff. A host without any is meant to wait for others.
+/// Returns the stored addresses to dial. Configured peers have their own backoff. A host without any is meant to wait for others.
 fn worth_dialling(stored: &BTreeSet<IpAddr>, mesh: &MeshStatus) -> DialOnce {
-    let is_configured = |ip: &IpAddr| mesh.resolved.values().flatten().any(|it| it.ip() == *ip);
+    let is_configured = |ip: &IpAddr| {
+        mesh.resolved
+            .values()
+            .flatten()
+            .any(|address| address.ip() == *ip)
+    };
     let wanted = stored
         .iter()
-        .filter(|it| !mesh.direct_peers.is_empty() && !is_configured(it));
+        .filter(|ip| !mesh.direct_peers.is_empty() && !is_configured(ip));
     DialOnce(wanted.copied().collect())
 }
 
@@ -128,7 +147,11 @@ mod tests {
     #[test]
     fn the_record_outlasts_a_lost_network_and_is_dialled_with_backoff() {
         let hosts = |numbers: &[u8]| {
-            BTreeSet::from_iter(numbers.iter().map(|it| IpAddr::from([192, 0, 2, *it])))
+            BTreeSet::from_iter(
+                numbers
+                    .iter()
+                    .map(|number| IpAddr::from([192, 0, 2, *number])),
+            )
         };
         let start = clock::now();
         let mut neighbours = FormerNeighbours::new(BTreeSet::new(), start);

@@ -42,7 +42,7 @@ pub(crate) fn write_ahead(store: &Store, name: &AddName) -> Result<bool, StoreEr
 /// all others.
 pub(crate) fn restore(
     store: &Store,
-    there: &BTreeSet<(String, Ipv4Addr)>,
+    present: &BTreeSet<(String, Ipv4Addr)>,
     keeps_extern: bool,
 ) -> Result<Vec<AddName>, StoreError> {
     let mut batch = store.batch();
@@ -59,13 +59,14 @@ pub(crate) fn restore(
         });
         let lives = |name: &AddName| {
             let is_extern = name.container == EXTERN;
-            is_extern && keeps_extern || there.contains(&(name.container.clone(), name.address))
+            is_extern && keeps_extern || present.contains(&(name.container.clone(), name.address))
         };
         match name.filter(lives) {
             Some(name) => names.push(name),
             None => batch.remove(&row),
         }
     }
+
     // The store has logged a failure.
     let _ = store.commit_eventually(&batch);
     Ok(names)
@@ -100,13 +101,13 @@ mod tests {
         all.iter().for_each(|name| keep(&mut batch, name, true));
         keep(&mut batch, &all[4], false);
         store.commit(&batch).expect("written");
-        let there = [("abc", 1), ("moved", 4), ("gone", 7)];
-        let there = there.map(|(ident, last)| (ident.to_owned(), [10, 32, 0, last].into()));
-        let there = there.into();
-        let restored = restore(&store, &there, true).expect("read");
+        let present = [("abc", 1), ("moved", 4), ("gone", 7)];
+        let present = present.map(|(ident, last)| (ident.to_owned(), [10, 32, 0, last].into()));
+        let present = present.into();
+        let restored = restore(&store, &present, true).expect("read");
         assert_eq!(restored, [all[0].clone(), all[3].clone()]);
         assert_eq!(store.rows(ROWS).expect("read").len(), 2);
-        let restored = restore(&store, &there, false).expect("read");
+        let restored = restore(&store, &present, false).expect("read");
         assert_eq!(restored, [all[0].clone()]);
     }
 }

@@ -64,7 +64,7 @@ const UNANSWERED_MAX: usize = 4096;
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// How long a link may receive nothing before the reader checks that its local address still exists. Nothing else
 /// reports a removed address: the kernel keeps retransmitting for 15 minutes.
-const SILENCE: Duration = Duration::from_secs(4);
+const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The error for a link on which TCP rejects the peer's acknowledgements.
 const OUT_OF_STEP: &str =
     "TCP state is out of sync with the peer, for example after a restore from a snapshot";
@@ -73,10 +73,11 @@ const STALL_CHECK: Range<Duration> = Duration::from_secs(1)..Duration::from_mill
 /// The error for a link that the peer has closed.
 const END_OF_FILE: &str = "EOF";
 /// How long a closing link may take to flush its send queue.
-const PARTING: Duration = Duration::from_secs(2);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The TCP MSS of links for IPv4 and IPv6, in bytes. Segments fit any path (576 for IPv4, 1280 for IPv6, less 64 and 80
 /// for headers and options), so no link stalls in an MTU black hole. The replies to path MTU probes travel over links.
-const SEGMENT_BYTES: (u32, u32) = (512, 1200);
+const IPV4_MSS_BYTES: u32 = 512;
+const IPV6_MSS_BYTES: u32 = 1200;
 /// The listen backlog.
 const BACKLOG: i32 = 1024;
 
@@ -102,11 +103,11 @@ impl Descriptors {
     }
 
     /// Whether a link may use this socket's descriptor. Known peers have a higher limit than unknown sources.
-    fn are_left(self, socket: &impl AsRawFd, is_peer: bool) -> bool {
-        let kept = (self.limit / 8).clamp(8, 64);
-        let kept = if is_peer { kept / 2 } else { kept };
-        let taken = u64::try_from(socket.as_raw_fd()).unwrap_or_default();
-        taken < self.limit.saturating_sub(kept)
+    fn permits(self, socket: &impl AsRawFd, is_peer: bool) -> bool {
+        let reserved = (self.limit / 8).clamp(8, 64);
+        let reserved = if is_peer { reserved / 2 } else { reserved };
+        let descriptor = u64::try_from(socket.as_raw_fd()).unwrap_or_default();
+        descriptor < self.limit.saturating_sub(reserved)
     }
 }
 
@@ -119,7 +120,7 @@ pub enum LinkEvent {
     Inbound(TcpStream, SocketAddr),
     /// A connection has presented the token of a TCP tunnel.
     StreamAccepted(Token, TcpStream),
-    /// The connection of a link's TCP tunnel stands.
+    /// The connection of a link's TCP tunnel is established.
     StreamDialled(LinkId, TcpStream),
     /// A dial succeeded or failed.
     Dialled(LinkId, Result<TcpStream, String>),
@@ -166,7 +167,7 @@ struct Entry {
     _task: Task,
     writer: Option<Task>,
     stream: Weak<TcpStream>,
-    /// Whether the link's tunnels worked when routes last changed, and how its reader hears that they have stopped.
+    /// Whether the link's tunnels worked when routes last changed, and the signal to its reader that they have stopped.
     is_established: bool,
     tunnels_failed: Arc<Notify>,
 }
@@ -180,19 +181,17 @@ impl Links {
     /// Creates an empty set of links. Dials use `bind` as their source address if it is given.
     pub fn new(bind: Option<IpAddr>, tasks: Tasks) -> (Self, mpsc::Receiver<LinkEvent>) {
         let (events, receiver) = mpsc::channel(EVENTS_MAX);
-        (
-            Self {
-                events,
-                entries: BTreeMap::new(),
-                bind,
-                tasks,
-                accepted: 0,
-                unanswered: BTreeSet::new(),
-                streams: streams::Awaited::default(),
-                nesting: Detector::default(),
-            },
-            receiver,
-        )
+        let links = Self {
+            events,
+            entries: BTreeMap::new(),
+            bind,
+            tasks,
+            accepted: 0,
+            unanswered: BTreeSet::new(),
+            streams: streams::Awaited::default(),
+            nesting: Detector::default(),
+        };
+        (links, receiver)
     }
 
     /// Refuses and ends links whose packets would enter this bridge.
@@ -200,7 +199,7 @@ impl Links {
         self.nesting = Detector::new(bridge, &self.tasks);
     }
 
-    /// Has the path of each link checked whose tunnels have stopped working since the last call.
+    /// Triggers a path check for each link whose tunnels have stopped working since the last call.
     pub fn follow_tunnels(&mut self, is_established: impl Fn(LinkId) -> bool) {
         for (link, entry) in &mut self.entries {
             let works = is_established(*link);
@@ -210,12 +209,10 @@ impl Links {
         }
     }
 
-    /// Has the path of a link checked once when it has stalled. A changed route may lead into the overlay.
+    /// Triggers one path check when a link has stalled. A changed route may lead into the overlay.
     pub fn follow_stall(&self, link: LinkId, duration: Duration) {
-        if let Some(entry) = self
-            .entries
-            .get(&link)
-            .filter(|_| STALL_CHECK.contains(&duration))
+        if STALL_CHECK.contains(&duration)
+            && let Some(entry) = self.entries.get(&link)
         {
             entry.tunnels_failed.notify_one();
         }
@@ -243,7 +240,8 @@ impl Links {
         if let Some(link) = link {
             return self.start_dial(link, remote, port, FIRST_DIAL_TIMEOUT);
         }
-        let (events, from) = (self.events.clone(), (self.bind, port));
+        let events = self.events.clone();
+        let from = (self.bind, port);
         self.tasks.detach("simultaneous open", async move {
             match dial(remote, from, FIRST_DIAL_TIMEOUT).await {
                 Ok(stream) => drop(events.send(LinkEvent::Inbound(stream, remote)).await),
@@ -253,11 +251,12 @@ impl Links {
     }
 
     fn start_dial(&mut self, link: LinkId, remote: SocketAddr, port: u16, timeout: Duration) {
-        let (events, from) = (self.events.clone(), (self.bind, port));
+        let events = self.events.clone();
+        let bind = self.bind;
         let nesting = self.nesting.clone();
         let task = self.tasks.spawn("dial", async move {
-            let dialled = dial(remote, from, timeout);
-            let result = nesting.dial(from.0, remote, dialled).await;
+            let dialled = dial(remote, (bind, port), timeout);
+            let result = nesting.dial(bind, remote, dialled).await;
             let _ = events.send(LinkEvent::Dialled(link, result)).await;
         });
         self.entries.insert(link, Entry::dialling(remote, task));
@@ -313,16 +312,16 @@ impl Links {
                 let _ = events.send(LinkEvent::Ended(link, error)).await;
             }
         });
+
         let written_bytes = Arc::<AtomicUsize>::default();
-        let writer = self.tasks.spawn(
-            "link writer",
-            write(
-                link,
-                stream.clone(),
-                (receiver, written_bytes.clone()),
-                self.events.clone(),
-            ),
+        let writing = write(
+            link,
+            stream.clone(),
+            (receiver, written_bytes.clone()),
+            self.events.clone(),
         );
+        let writer = self.tasks.spawn("link writer", writing);
+
         let entry = Entry {
             dialled: None,
             queue: Some(queue),
@@ -347,17 +346,19 @@ impl Links {
             .entries
             .get(&link)
             .map_or(0, |entry| entry.queued_bytes);
-        let all = self.entries.values().map(|entry| entry.queued_bytes);
-        if backlog > QUEUE_SHARE_BYTES && all.sum::<usize>() > ALL_QUEUES_BYTES_MAX {
+        let backlogs = self.entries.values().map(|entry| entry.queued_bytes);
+        if backlog > QUEUE_SHARE_BYTES && backlogs.sum::<usize>() > ALL_QUEUES_BYTES_MAX {
             return Err(QueueFull);
         }
+
         let Some(entry) = self.entries.get_mut(&link) else {
             return Ok(());
         };
         let Some(queue) = &entry.queue else {
             return Ok(());
         };
-        let (size, bytes) = (bytes.len(), Arc::new(bytes));
+        let size = bytes.len();
+        let bytes = Arc::new(bytes);
         if entry.queued_bytes + size > QUEUE_BYTES_MAX || queue.try_send(bytes.clone()).is_err() {
             return Err(QueueFull);
         }
@@ -413,7 +414,7 @@ impl Links {
         // Dropping the queue makes the writer finish.
         if let Some(writer) = entry.and_then(|entry| entry.writer) {
             self.tasks.detach("last words", async move {
-                tokio::time::sleep(PARTING).await;
+                tokio::time::sleep(CLOSE_TIMEOUT).await;
                 drop(writer);
             });
         }
@@ -454,10 +455,11 @@ async fn dial(
         } else {
             TcpSocket::new_v6()?
         };
-        if !Descriptors::allowed().are_left(&socket, true) {
+        if !Descriptors::allowed().permits(&socket, true) {
             return Err(Errno::MFILE.into());
         }
         SockRef::from(&socket).set_tcp_mss(segment_bytes(remote))?;
+
         let any = if remote.is_ipv4() {
             IpAddr::V4(Ipv4Addr::UNSPECIFIED)
         } else {
@@ -471,6 +473,7 @@ async fn dial(
         configure(&stream)?;
         Ok::<_, io::Error>(stream)
     };
+
     let from = bind.map_or_else(String::new, |ip| ip.to_string());
     match tokio::time::timeout(timeout, connect).await {
         Ok(Ok(stream)) => Ok(stream),
@@ -495,9 +498,9 @@ pub fn words(error: &io::Error) -> String {
 
 const fn segment_bytes(address: SocketAddr) -> u32 {
     if address.is_ipv4() {
-        SEGMENT_BYTES.0
+        IPV4_MSS_BYTES
     } else {
-        SEGMENT_BYTES.1
+        IPV6_MSS_BYTES
     }
 }
 
@@ -519,7 +522,7 @@ fn is_address_gone(stream: &TcpStream) -> bool {
 async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEvent>) {
     let ends = Ends::of(&stream);
     let error = loop {
-        match tokio::time::timeout(SILENCE, stream.readable()).await {
+        match tokio::time::timeout(SILENCE_TIMEOUT, stream.readable()).await {
             Ok(Ok(())) => {}
             Ok(Err(error)) => break ends.describe("read", &error),
             Err(_) if is_address_gone(&stream) => {
@@ -527,8 +530,9 @@ async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEve
             }
             Err(_) => continue,
         }
+
         // Reserve before reading, so that no bytes are held across an await.
-        let Ok(room) = events.reserve().await else {
+        let Ok(permit) = events.reserve().await else {
             return;
         };
         let mut bytes = vec![0; READ_BYTES];
@@ -537,7 +541,7 @@ async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEve
             Ok(length) => {
                 bytes.truncate(length);
                 bytes.shrink_to_fit();
-                room.send(LinkEvent::Bytes(link, bytes));
+                permit.send(LinkEvent::Bytes(link, bytes));
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
             Err(error) => break ends.describe("read", &error),
@@ -572,7 +576,7 @@ async fn write(
                 return Ok(());
             }
         }
-        hear_out(&stream).await;
+        shut_down_and_drain(&stream).await;
         Ok(())
     };
     // A report that finds the queue full is not missed, because the next one follows.
@@ -590,7 +594,7 @@ async fn write(
 }
 
 /// Sends a FIN and waits until the peer closes too, because dropping a socket discards its unsent data.
-async fn hear_out(stream: &TcpStream) {
+async fn shut_down_and_drain(stream: &TcpStream) {
     if SockRef::from(stream).shutdown(Shutdown::Write).is_err() {
         return;
     }
@@ -680,20 +684,21 @@ pub fn accept(
     peers: KnownPeers,
     tasks: &Tasks,
 ) -> Task {
-    tasks.keep("accept", let_in(listeners, events, peers))
+    tasks.keep("accept", accept_loop(listeners, events, peers))
 }
 
 /// A subscription to the addresses of known peers.
 pub type KnownPeers = watch::Receiver<BTreeSet<IpAddr>>;
 
-async fn let_in(
+async fn accept_loop(
     listeners: Vec<TcpListener>,
     events: mpsc::Sender<LinkEvent>,
     peers: KnownPeers,
 ) -> Result<(), Infallible> {
     let mut bucket = TokenBucket::new(clock::now());
     let mut queue = AcceptQueue::new();
-    let (mut turned_away, mut failures) = (0_u64, 0_u64);
+    let mut rejected = 0_u64;
+    let mut failures = 0_u64;
     let mut rounds = 0;
     loop {
         let next_token = if queue.is_empty() {
@@ -704,11 +709,8 @@ async fn let_in(
             let Some((stream, remote)) = queue.leave(clock::now()) else {
                 continue;
             };
-            if events
-                .send(LinkEvent::Accepted(stream, remote))
-                .await
-                .is_err()
-            {
+            let event = LinkEvent::Accepted(stream, remote);
+            if events.send(event).await.is_err() {
                 return wait_to_be_stopped().await;
             }
             continue;
@@ -718,8 +720,8 @@ async fn let_in(
             accepted = accept_any(&listeners, rounds) => match accepted {
                 Ok((stream, remote)) => {
                     let more = receive(&mut queue, &peers, stream, remote);
-                    note_turned_away(turned_away, more);
-                    turned_away += more;
+                    log_rejections(rejected, more);
+                    rejected += more;
                 }
                 Err(error) => {
                     failures += 1;
@@ -736,7 +738,7 @@ async fn let_in(
 }
 
 /// Logs rejected connections each time their count reaches a power of two.
-fn note_turned_away(before: u64, more: u64) {
+fn log_rejections(before: u64, more: u64) {
     let count = before + more;
     if count.checked_ilog2() != before.checked_ilog2() {
         tracing::info!(count, "connections rejected: too many are pending or open");
@@ -751,7 +753,7 @@ fn receive(
     remote: SocketAddr,
 ) -> u64 {
     let is_peer = peers.borrow().contains(&remote.ip().to_canonical());
-    if !Descriptors::allowed().are_left(&stream, is_peer) {
+    if !Descriptors::allowed().permits(&stream, is_peer) {
         return 1;
     }
     if let Err(error) = configure(&stream) {
@@ -759,8 +761,8 @@ fn receive(
         return 0;
     }
     // Dropping a connection resets it.
-    let turned_away = queue.enter(remote.ip(), is_peer, (stream, remote), clock::now());
-    u64::try_from(turned_away).unwrap_or(u64::MAX)
+    let rejected = queue.enter(remote.ip(), is_peer, (stream, remote), clock::now());
+    u64::try_from(rejected).unwrap_or(u64::MAX)
 }
 
 /// Accepts the next connection on any listener. `rounds` selects the listener that is polled first.

@@ -1,4 +1,4 @@
-//! Follows the addresses of this host that other peers are told in introductions.
+//! Follows the addresses of this host that introductions announce to other peers.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -43,6 +43,7 @@ fn read(bridges: &[String; 2], listen: Option<IpAddr>) -> Result<Vec<IpAddr>, Li
     all.retain(|(_, cidr)| {
         mesh::is_routable(cidr.address()) && listen.is_none_or(|ip| ip == cidr.address())
     });
+
     let links = cached_links()?;
     let is_announced = |index: u32| {
         let link = links.iter().find(|link| link.index == index);
@@ -50,6 +51,7 @@ fn read(bridges: &[String; 2], listen: Option<IpAddr>) -> Result<Vec<IpAddr>, Li
             link.up && !bridges.contains(&link.name) && leads_outside(link, &links)
         })
     };
+
     let all = all.into_iter().filter(|(index, _)| is_announced(*index));
     let mut addresses: Vec<IpAddr> = all
         .map(|(_, cidr)| cidr.address())

@@ -48,20 +48,23 @@ pub(crate) fn note(
         }
         return false;
     };
+
     let was_old = |password| {
         known
             .as_ref()
-            .is_some_and(|it| tag(password, it.salt) == it.old)
+            .is_some_and(|order| tag(password, order.salt) == order.old)
     };
-    let swapped = secondary.filter(|it| was_old(it) && !was_old(primary));
+    let swapped = secondary.filter(|password| was_old(password) && !was_old(primary));
     let (old, new) = swapped.map_or((primary, secondary), |old| (old, Some(primary)));
+
+    // Choose a salt under which the two passphrases have different tags.
     let mut orders = (0..64).map(|salt| Order {
         salt,
         old: tag(old, salt),
-        new: new.map(|it| tag(it, salt)),
+        new: new.map(|password| tag(password, salt)),
     });
-    let order = orders.find(|it| it.new.as_ref() != Some(&it.old));
-    if let Some(order) = order.filter(|it| known.as_ref() != Some(it)) {
+    let order = orders.find(|order| order.new.as_ref() != Some(&order.old));
+    if let Some(order) = order.filter(|order| known.as_ref() != Some(order)) {
         store.put_eventually(ORDER, &order);
     }
     swapped.is_some()
@@ -87,17 +90,18 @@ impl Follower {
             tokio::time::sleep(READ_PERIOD).await;
             let read = Arc::clone(&self.read);
             // Files that change between the two readings may have been read half old and half new.
-            let failure =
-                match task::run_blocking(move || Ok::<_, String>([read()?, read()?])).await {
-                    Ok([first, found])
-                        if ids(&first) == ids(&found) && ids(&found) != ids(&self.current) =>
-                    {
-                        self.apply(found).await?;
-                        None
-                    }
-                    Ok(_) => None,
-                    Err(why) => Some(format!("the passphrases stay as they were: {why}")),
-                };
+            let readings = task::run_blocking(move || Ok::<_, String>([read()?, read()?])).await;
+            let failure = match readings {
+                Ok([first, second])
+                    if ids(&first) == ids(&second) && ids(&second) != ids(&self.current) =>
+                {
+                    self.apply(second).await?;
+                    None
+                }
+                Ok(_) => None,
+                Err(why) => Some(format!("the passphrases stay as they were: {why}")),
+            };
+
             let mut all = remarks(Some(&self.current.0), self.current.1.as_ref());
             all.extend(failure);
             self.remarks.send_replace(all);
@@ -105,21 +109,21 @@ impl Follower {
     }
 
     async fn apply(&mut self, found: (Password, Option<Password>)) -> Result<(), Stopped> {
-        let (store, (primary, secondary)) = (Arc::clone(&self.store), found.clone());
+        let store = Arc::clone(&self.store);
+        let (primary, secondary) = found.clone();
         let command = task::run_blocking(move || {
             let is_swapped = note(&store, Some(&primary), secondary.as_ref());
             node::SetPassphrases {
                 primary: Credentials::stretch(primary),
-                secondary: secondary.map(|it| SecondaryPassphrase {
-                    credentials: Credentials::stretch(it),
+                secondary: secondary.map(|password| SecondaryPassphrase {
+                    credentials: Credentials::stretch(password),
                     is_swapped,
                 }),
             }
         });
-        let (ended, plane) = (
-            self.driver.ask(command.await).await?,
-            Arc::clone(&self.plane),
-        );
+
+        let ended = self.driver.ask(command.await).await?;
+        let plane = Arc::clone(&self.plane);
         tracing::info!(
             has_secondary = found.1.is_some(),
             ended_connections = ended.len(),

@@ -18,11 +18,11 @@ use crate::cluster::driver::{Handle, Stopped};
 
 /// The timeout of a lookup that an operator waits for. After it, the peer is added without an address and resolved
 /// again later.
-const PATIENCE: Duration = Duration::from_secs(5);
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Limits concurrent lookups for operators. If the resolver is down, each one holds a thread and a socket for long.
-static ASKED: Semaphore = Semaphore::const_new(16);
+static OPERATOR_LOOKUPS: Semaphore = Semaphore::const_new(16);
 /// Limits concurrent periodic lookups.
-static REPEATED: Semaphore = Semaphore::const_new(8);
+static PERIODIC_LOOKUPS: Semaphore = Semaphore::const_new(8);
 /// The interval between lookups of the names of disconnected peers.
 const PERIOD: Duration = Duration::from_secs(10);
 
@@ -90,7 +90,9 @@ pub fn take_addresses(texts: &mut Vec<String>) -> Vec<DirectPeer> {
     texts.retain(|text| {
         let address = split(text).ok();
         let address = address.and_then(|(host, port)| Some((host.parse().ok()?, port)));
-        peers.extend(address.map(|(ip, port)| DirectPeer::new(text, ip, port)));
+        if let Some((ip, port)) = address {
+            peers.push(DirectPeer::new(text, ip, port));
+        }
         address.is_none()
     });
     peers
@@ -99,17 +101,20 @@ pub fn take_addresses(texts: &mut Vec<String>) -> Vec<DirectPeer> {
 /// Resolves all peers concurrently. A failed lookup does not affect the others.
 pub async fn resolve_all(texts: &[String]) -> (Vec<DirectPeer>, Vec<PeerError>) {
     let mut lookups = JoinSet::new();
-    for (place, text) in texts.iter().cloned().enumerate() {
-        lookups.spawn(async move { (place, resolve_soon(&text).await) });
+    for (index, text) in texts.iter().cloned().enumerate() {
+        lookups.spawn(async move { (index, resolve_with_timeout(&text).await) });
     }
+
     let mut results = BTreeMap::new();
     while let Some(ended) = lookups.join_next().await {
         match ended {
-            Ok((place, result)) => drop(results.insert(place, result)),
+            Ok((index, result)) => drop(results.insert(index, result)),
             Err(error) => pass_panic_on(Err(error)),
         }
     }
-    let (mut peers, mut errors) = (Vec::new(), Vec::new());
+
+    let mut peers = Vec::new();
+    let mut errors = Vec::new();
     for result in results.into_values() {
         match result {
             Ok(peer) => peers.push(peer),
@@ -120,26 +125,28 @@ pub async fn resolve_all(texts: &[String]) -> (Vec<DirectPeer>, Vec<PeerError>) 
 }
 
 /// Resolves one peer with a timeout, for a waiting operator.
-async fn resolve_soon(text: &str) -> Result<DirectPeer, PeerError> {
-    let resolved = tokio::time::timeout(PATIENCE, resolve(text, &ASKED)).await;
+async fn resolve_with_timeout(text: &str) -> Result<DirectPeer, PeerError> {
+    let resolved = tokio::time::timeout(LOOKUP_TIMEOUT, resolve(text, &OPERATOR_LOOKUPS)).await;
     resolved.unwrap_or_else(|_| {
         let (host, _) = split(text)?;
-        let (text, reason) = (text.to_owned(), "timed out".to_owned());
+        let text = text.to_owned();
+        let reason = "timed out".to_owned();
         Err(PeerError::Unanswered { text, host, reason })
     })
 }
 
 /// Parses and resolves one peer without a timeout. If the first name server is down, this takes at least five seconds.
-async fn resolve(text: &str, turns: &'static Semaphore) -> Result<DirectPeer, PeerError> {
+async fn resolve(text: &str, permits: &'static Semaphore) -> Result<DirectPeer, PeerError> {
     let (host, port) = split(text)?;
     if let Ok(ip) = host.parse() {
         return Ok(DirectPeer::new(text, ip, port));
     }
+
     let name = host.clone();
-    let turn = turns.acquire().await;
+    let permit = permits.acquire().await;
     let found = task::run_blocking(move || {
         let found = look_up(&name);
-        drop(turn);
+        drop(permit);
         found
     });
     let mut addresses = match found.await {
@@ -149,10 +156,12 @@ async fn resolve(text: &str, turns: &'static Semaphore) -> Result<DirectPeer, Pe
             return Err(PeerError::Unknown { text, host });
         }
         Err(NotFound::Unanswered(error)) => {
-            let (text, reason) = (text.to_owned(), error.to_string());
+            let text = text.to_owned();
+            let reason = error.to_string();
             return Err(PeerError::Unanswered { text, host, reason });
         }
     };
+
     for address in &mut addresses {
         address.set_port(port.unwrap_or_default());
     }
@@ -186,6 +195,7 @@ fn look_up(host: &str) -> Result<Vec<SocketAddr>, NotFound> {
             NotFound::Unanswered(error.into())
         }
     })?;
+
     let found: BTreeSet<SocketAddr> = found.flatten().map(|info| info.sockaddr).collect();
     if found.is_empty() {
         return Err(NotFound::NoSuchHost);
@@ -201,30 +211,38 @@ pub async fn connect(
 ) -> Result<Task, Stopped> {
     let replace = true;
     handle.ask(Connect { peers, replace }).await?;
-    Ok(tasks.spawn("peer names", look_after_names(handle.clone())))
+    Ok(tasks.spawn("peer names", refresh_names(handle.clone())))
 }
 
 /// Periodically resolves the names of disconnected peers.
-async fn look_after_names(handle: Handle) {
+async fn refresh_names(handle: Handle) {
     let mut known: BTreeMap<String, Vec<SocketAddr>> = BTreeMap::new();
     loop {
         tokio::time::sleep(PERIOD).await;
         let Ok(snapshot) = handle.snapshot().await else {
             return;
         };
+
         let status = snapshot.own_status(clock::now()).mesh;
         let connections = status.connections.iter();
-        let connected: Vec<SocketAddr> = connections.map(|c| c.remote_address).collect();
-        let is_connected =
-            |addresses: &Vec<SocketAddr>| addresses.iter().any(|a| is_among(*a, &connected));
+        let connected: Vec<SocketAddr> = connections
+            .map(|connection| connection.remote_address)
+            .collect();
+        let is_connected = |addresses: &Vec<SocketAddr>| {
+            addresses
+                .iter()
+                .any(|address| is_among(*address, &connected))
+        };
+
         let wanted = status.direct_peers.into_iter().filter(|text| is_name(text));
         let wanted: BTreeSet<String> = wanted.collect();
         known.retain(|text, _| wanted.contains(text));
         let missing = wanted.into_iter();
         let missing = missing.filter(|text| !known.get(text).is_some_and(is_connected));
+
         let mut lookups = JoinSet::new();
         for text in missing {
-            lookups.spawn(async move { resolve(&text, &REPEATED).await });
+            lookups.spawn(async move { resolve(&text, &PERIODIC_LOOKUPS).await });
         }
         // Apply each result as it arrives, because other lookups may hang.
         while let Some(ended) = lookups.join_next().await {
@@ -246,9 +264,9 @@ async fn look_after_names(handle: Handle) {
 
 /// Whether any of these connections is to `peer`. An explicit port must match: peers may share a NAT address.
 fn is_among(peer: SocketAddr, connected: &[SocketAddr]) -> bool {
-    let is_it =
+    let is_peer =
         |remote: &SocketAddr| remote.ip() == peer.ip() && [0, remote.port()].contains(&peer.port());
-    connected.iter().any(is_it)
+    connected.iter().any(is_peer)
 }
 
 /// Whether a peer was given by a name that has to be looked up.
@@ -268,6 +286,7 @@ pub fn split(text: &str) -> Result<(String, Option<u16>), PeerError> {
         let text = text.to_owned();
         return Err(PeerError::Prefix { text, length });
     }
+
     let form = || PeerError::Form(text.to_owned());
     let (host, port) = if let Some(rest) = text.strip_prefix('[') {
         let (host, rest) = rest.split_once(']').ok_or_else(form)?;
@@ -281,13 +300,14 @@ pub fn split(text: &str) -> Result<(String, Option<u16>), PeerError> {
             0 => (text, None),
             1 => text
                 .split_once(':')
-                .map(|(h, p)| (h, Some(p)))
+                .map(|(host, port)| (host, Some(port)))
                 .ok_or_else(form)?,
             // An IPv6 address, optionally with a zone (`%eth0`).
             _ if is_ip(text.split_once('%').map_or(text, |(ip, _)| ip)) => (text, None),
             _ => return Err(form()),
         }
     };
+
     if host.is_empty() || host.chars().any(char::is_whitespace) {
         return Err(form());
     }

@@ -25,18 +25,23 @@ const COMPARED_MAX: usize = 64;
 
 /// Compares profiles until the node stops. The allocator protects the addresses that it assigned in `range`.
 pub(crate) async fn watch(peers: Arc<Responder>, endpoints: Endpoints, range: Option<Subnet>) {
-    let (records, mut address_changes) = (peers.status.records(), endpoints.subscribe());
+    let records = peers.status.records();
+    let mut address_changes = endpoints.subscribe();
     let mut peer_changes = peers.driver.peer_changes();
+
     while let Ok(snapshot) = peers.driver.snapshot().await {
         let mut addresses = endpoints.addresses_in_use();
         for (address, is_protected) in &mut addresses {
-            *is_protected &= range.is_some_and(|it| it.range().contains(address.to_bits()));
+            *is_protected &= range.is_some_and(|subnet| subnet.range().contains(address.to_bits()));
         }
+
         let others = compared(&snapshot);
         drop(snapshot);
         records.profiles().update(&addresses, others, clock::now());
+
         let due = records.profiles().take_due();
-        let (peers, records) = (&peers, &records);
+        let peers = &peers;
+        let records = &records;
         let exchange = |(peer, has_changed)| async move {
             let reply = peers
                 .ask(peer, Query::Profile { has_changed }, TIMEOUT)
@@ -44,6 +49,7 @@ pub(crate) async fn watch(peers: Arc<Responder>, endpoints: Endpoints, range: Op
             records.profiles().handle_reply(peer, reply, clock::now());
         };
         join_all(due.into_iter().map(exchange)).await;
+
         tokio::select! {
             () = tokio::time::sleep(PERIOD) => {}
             () = records.profile_changed.notified() => {}
@@ -61,10 +67,11 @@ fn compared(snapshot: &NodeSnapshot) -> Vec<(PeerName, String)> {
     if reachable.len() > COMPARED_MAX {
         let neighbours: BTreeSet<PeerName> = snapshot.neighbours().collect();
         reachable.retain(|(peer, ..)| neighbours.contains(peer));
+
         reachable.truncate(COMPARED_MAX);
     }
-    let labelled = reachable.into_iter();
-    labelled
+    reachable
+        .into_iter()
         .map(|(peer, nickname, _)| (peer, format!("{peer}({})", printable(nickname))))
         .collect()
 }

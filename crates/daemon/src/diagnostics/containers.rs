@@ -55,12 +55,14 @@ pub(super) async fn fetch(peers: &Responder, peer: PeerName, mut request: PageRe
             Some(Some(page)) => page,
         };
 
-        (list.version, list.left_out) = (page.version, page.left_out);
+        list.version = page.version;
+        list.left_out = page.left_out;
         list.containers.extend(page.containers);
         match page.next {
             Some(next) => request.from = next,
             None => return Fetched::New(list),
         }
+
         tokio::time::sleep(PAGE_PAUSE).await;
     }
     Fetched::NoAnswer

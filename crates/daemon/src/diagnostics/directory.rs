@@ -75,8 +75,8 @@ impl Directory {
 
     async fn keep_copy(&self, peers: &Responder, connected_at: Instant) -> Result<(), Stopped> {
         let deadline = clock::now() + FIRST_LIST_TIME_MAX;
-        let (mut own_changes, mut peer_changes) =
-            (peers.containers.changes(), peers.driver.peer_changes());
+        let mut own_changes = peers.containers.changes();
+        let mut peer_changes = peers.driver.peer_changes();
         let mut fetches = FuturesUnordered::new();
         let mut hosts = Hosts::default();
         hosts
@@ -104,7 +104,9 @@ impl Directory {
                 () = own_changes.next() => hosts.mark_changed(peers.us),
                 () = peers.has_announcement.notified() => {
                     let announced = std::mem::take(&mut *locked(&peers.announcers));
-                    announced.into_iter().for_each(|peer| hosts.mark_changed(peer));
+                    for peer in announced {
+                        hosts.mark_changed(peer);
+                    }
                 }
                 _ = peer_changes.changed() => {
                     tokio::time::sleep(PAUSE).await;
@@ -173,7 +175,8 @@ impl Hosts {
             .filter(|(_, host)| is_due(host))
             .take(count)
         {
-            (host.is_being_asked, host.due) = (true, Some(now + PERIOD));
+            host.is_being_asked = true;
+            host.due = Some(now + PERIOD);
             let request = PageRequest {
                 known_version: host.version,
                 from: 0,
@@ -197,8 +200,10 @@ impl Hosts {
 
         let pause = match fetched {
             Fetched::New(list) => {
-                (host.containers, host.version) = (list.containers, Some(list.version));
-                (host.has_answered, host.unanswered) = (true, 0);
+                host.containers = list.containers;
+                host.version = Some(list.version);
+                host.has_answered = true;
+                host.unanswered = 0;
                 PERIOD
             }
             Fetched::Unchanged => {
@@ -246,6 +251,7 @@ impl HostCopy {
         if named == self.named {
             return;
         }
+
         let count = self.containers.len();
         self.containers.retain(|container| {
             named.contains(&*container.id) || !self.named.contains(&*container.id)
@@ -254,7 +260,8 @@ impl HostCopy {
         if self.containers.len() < count {
             self.version = None;
         }
-        (self.named, self.due) = (named, None);
+        self.named = named;
+        self.due = None;
     }
 }
 

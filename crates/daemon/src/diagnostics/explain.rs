@@ -104,6 +104,7 @@ pub(crate) async fn explain(
     let snapshot = peers.driver.snapshot().await?;
     let node = task::run_blocking(move || snapshot.status(clock::now())).await;
     let absent = means.absent(&node);
+
     let inquiry = Inquiry {
         peers,
         means,
@@ -111,15 +112,18 @@ pub(crate) async fn explain(
         absent: &absent,
         prefix: prefix_for(request, means.endpoints.families().configured)?,
     };
+
     let (from, to) = tokio::join!(
         resolve(peers, means, inquiry.node, &request.from),
         resolve(peers, means, inquiry.node, &request.to)
     );
-    let or_former = |found: Result<_, _>, word| {
+
+    // A word that is unknown now may name a container of a host that is lost or stopped.
+    let or_absent = |found: Result<_, _>, word| {
         let former = find_container(inquiry.absent, word);
         found.or_else(|error| former.map(|(_, (_, address))| vec![*address]).ok_or(error))
     };
-    let from = match or_former(from, &request.from) {
+    let from = match or_absent(from, &request.from) {
         Ok(from) => from,
         Err(error) => {
             inquiry
@@ -128,8 +132,9 @@ pub(crate) async fn explain(
                 .addresses
         }
     };
+
     match inquiry
-        .destination(&from, &request.to, or_former(to, &request.to))
+        .destination(&from, &request.to, or_absent(to, &request.to))
         .await
     {
         Ok(to) => inquiry.explain_destination(&from, &to, request).await,
@@ -164,7 +169,9 @@ fn prefix_for(request: &Request, families: IpFamilies) -> Result<Option<Ipv6Pref
             prefix = Some(Some(own));
         }
     }
-    prefix.map(|it| it.ok_or(ExplainError::NoIpv6)).transpose()
+    prefix
+        .map(|prefix| prefix.ok_or(ExplainError::NoIpv6))
+        .transpose()
 }
 
 /// Parses an address with or without a prefix length.
@@ -188,7 +195,7 @@ fn pair(from: &[Ipv4Addr], to: &[Ipv4Addr]) -> Result<[Ipv4Addr; 2], ExplainErro
 impl Inquiry<'_> {
     /// Returns the addresses that are probed for these allocated ones.
     fn in_family(&self, addresses: [Ipv4Addr; 2]) -> [IpAddr; 2] {
-        addresses.map(|it| in_family(it, self.prefix))
+        addresses.map(|address| in_family(address, self.prefix))
     }
 
     /// Fails if an end was not found by its IPv6 address because it has none.
@@ -213,43 +220,49 @@ impl Inquiry<'_> {
         self.locate_in(self.prefix, addresses).await
     }
 
-    /// Does the same for the addresses that are derived with a prefix.
+    /// Like `locate`, but asks for the IPv6 addresses derived with `prefix`, or for the IPv4 addresses if it is `None`.
     async fn locate_in(&self, prefix: Option<Ipv6Prefix>, addresses: [Ipv4Addr; 2]) -> Found {
         let Self { peers, node, .. } = self;
         let expected = addresses.map(|address| expected_host(node, address));
         let others = node.mesh.peers.iter().map(|peer| peer.name).take(ASKED_MAX);
         let asked: BTreeSet<PeerName> = others
             .chain([peers.us])
-            .chain(expected.iter().flatten().map(|it| it.0))
+            .chain(expected.iter().flatten().map(|(peer, _)| *peer))
             .collect();
-        let actual = addresses.map(|it| in_family(it, prefix));
+
+        let actual = addresses.map(|address| in_family(address, prefix));
         let locate =
             |peer| async move { (peer, peers.ask(peer, Query::Locate(actual), TIMEOUT).await) };
         let replies: Replies = join_all(asked.into_iter().map(locate))
             .await
             .into_iter()
             .collect();
+
         let [(source, first), (destination, second)] = [0, 1].map(|index| {
-            end(
+            describe_end(
                 node,
                 &replies,
-                (index, actual[index]),
+                index,
+                actual[index],
                 expected[index].clone(),
             )
         });
+
         let mut ends = [first, second];
         for (index, end) in ends.iter_mut().enumerate() {
             let expected = expected[index].as_ref().map(|(peer, _)| *peer);
             self.note_absence(end, addresses[index], expected);
         }
+
         // Without a container to compare it with, an address that Weft does not manage may be any machine's.
         if ends.iter().all(|end| end.interface.is_none()) {
             for ((end, address), expected) in ends.iter_mut().zip(addresses).zip(&expected) {
                 let mut ranges = node.ipam.iter().map(|ipam| ipam.universe);
                 end.is_absent &=
-                    expected.is_some() || ranges.any(|it| it.contains(address.to_bits()));
+                    expected.is_some() || ranges.any(|range| range.contains(address.to_bits()));
             }
         }
+
         Found {
             addresses,
             ends,
@@ -268,14 +281,17 @@ impl Inquiry<'_> {
                 let name = name.split('.').next().unwrap_or_default();
                 (absence, format!("{name} was on"))
             }
-            None => match self.absent.iter().find(|(it, _)| Some(*it) == expected) {
+            None => match self.absent.iter().find(|(peer, _)| Some(*peer) == expected) {
                 Some((_, absence)) => (absence, "this address belongs to".to_owned()),
                 None => return,
             },
         };
-        let (host, predicate) = (&absence.nickname, absence.predicate());
+
+        let host = &absence.nickname;
+        let predicate = absence.predicate();
         end.absence = Some(format!("{subject} {host}, which {predicate}"));
-        (end.host, end.is_absent) = (Some(host.clone()), false);
+        end.host = Some(host.clone());
+        end.is_absent = false;
     }
 
     /// Returns the interface of a LAN that lies in Weft's range and has this address.
@@ -291,7 +307,7 @@ impl Inquiry<'_> {
             .then_some(interface)
     }
 
-    /// Says that a container's rules keep it from looking up an outside name, if they do.
+    /// Returns the reason why a container's rules forbid it to look up an external name, if they do.
     async fn refusal_of_lookup(&self, from: Ipv4Addr, name: &str) -> Option<String> {
         let from = from.to_string();
         let source = self
@@ -338,6 +354,7 @@ impl Inquiry<'_> {
             }
             ask(&texts[1]).await
         };
+
         match gateway::container_end(&found.ends).filter(|_| self.prefix.is_none()) {
             None => {
                 let (evidence, policy) = tokio::join!(self.probe(found, port), policy);
@@ -362,7 +379,8 @@ impl Inquiry<'_> {
         let Self {
             peers, means, node, ..
         } = self;
-        let ([from, to], [source, destination]) = (self.in_family(found.addresses), found.hosts);
+        let [from, to] = self.in_family(found.addresses);
+        let [source, destination] = found.hosts;
         let [mut first, mut second] = found.ends.clone();
         tokio::join!(
             confirm_absence(peers, means, from, &mut first),
@@ -371,6 +389,7 @@ impl Inquiry<'_> {
         if second.is_absent {
             second.lan_interface = self.lan_in_range(to).await;
         }
+
         let flow = Flow {
             from,
             to,
@@ -382,12 +401,17 @@ impl Inquiry<'_> {
             walk(peers, node, &found.replies, source.zip(destination)),
             walk(peers, node, &found.replies, destination.zip(source)),
         );
-        first.recorded = probed.as_ref().map(|it| it.recorded.clone());
+
+        first.recorded = probed.as_ref().map(|probed| probed.recorded.clone());
         second.recorded = recorded;
-        if probed.as_ref().is_some_and(|it| !it.answered.is_empty()) {
+        if probed
+            .as_ref()
+            .is_some_and(|probed| !probed.answered.is_empty())
+        {
             // Something else has the address now.
             second.absence = None;
         }
+
         Evidence {
             ends: [first, second],
             is_local: source.is_some() && source == destination,
@@ -414,12 +438,13 @@ async fn resolve(
             .status
             .explain_policy([word; 2], None)
             .await
-            .and_then(|it| Some(vec![wire::embedded_ipv4(it.from.address.parse().ok()?)])),
+            .and_then(|policy| Some(vec![wire::embedded_ipv4(policy.from.address.parse().ok()?)])),
         found => found,
     };
+
     let found = found
-        .filter(|all| !all.is_empty())
-        .map(|all| all.into_iter().take(ASKED_MAX).collect());
+        .filter(|addresses| !addresses.is_empty())
+        .map(|addresses| addresses.into_iter().take(ASKED_MAX).collect());
     found.ok_or_else(|| ExplainError::Unknown(printable(word)))
 }
 
@@ -433,55 +458,63 @@ fn expected_host(node: &NodeStatus, address: Ipv4Addr) -> Option<(PeerName, Stri
         .unwrap_or_default();
     let named = entries
         .iter()
-        .find(|it| it.tombstone == 0 && it.address == address);
+        .find(|entry| entry.tombstone == 0 && entry.address == address);
+
     let mut ring = node
         .ipam
         .iter()
         .flat_map(|ipam| ipam.entries.iter().flatten());
     let owner = ring.find(|entry| address.to_bits().wrapping_sub(entry.token) < entry.size);
+
     named
-        .map(|it| (it.origin, String::new()))
-        .or_else(|| owner.map(|it| (it.peer, printable(&it.nickname))))
+        .map(|entry| (entry.origin, String::new()))
+        .or_else(|| owner.map(|entry| (entry.peer, printable(&entry.nickname))))
 }
 
-fn label(node: &NodeStatus, peer: PeerName, otherwise: &str) -> String {
+/// Returns a peer's nickname in the topology, or else `fallback`, or else its peer name.
+fn label(node: &NodeStatus, peer: PeerName, fallback: &str) -> String {
     let known = node
         .mesh
         .peers
         .iter()
-        .find(|it| it.name == peer)
-        .map(|it| it.nickname.as_str());
-    let mut nicknames = known.into_iter().chain([otherwise]);
+        .find(|known| known.name == peer)
+        .map(|known| known.nickname.as_str());
+    let mut nicknames = known.into_iter().chain([fallback]);
     nicknames
-        .find(|it| !it.is_empty())
+        .find(|nickname| !nickname.is_empty())
         .map_or_else(|| peer.to_string(), str::to_owned)
 }
 
 /// Describes one end, and returns the peer that has it or is the only one that can.
-fn end(
+fn describe_end(
     node: &NodeStatus,
     replies: &Replies,
-    (index, address): (usize, IpAddr),
+    index: usize,
+    address: IpAddr,
     expected: Option<(PeerName, String)>,
 ) -> (Option<PeerName>, End) {
     let located = replies
         .iter()
-        .filter_map(|(peer, it)| Some((*peer, it.as_ref()?)));
-    let mut found = located.flat_map(|(peer, it)| {
-        it.interfaces[index]
+        .filter_map(|(peer, reply)| Some((*peer, reply.as_ref()?)));
+    let mut found = located.flat_map(|(peer, reply)| {
+        reply.interfaces[index]
             .iter()
-            .map(move |interface| (peer, interface, &it.troubles))
+            .map(move |interface| (peer, interface, &reply.troubles))
     });
+
     let mut end = End {
         address: address.to_string(),
         ..End::default()
     };
+
     if let Some((peer, interface, troubles)) = found.next() {
         end.host = Some(label(node, peer, ""));
-        (end.interface, end.troubles) = (Some(interface.clone()), troubles.clone());
+        end.interface = Some(interface.clone());
+        end.troubles = troubles.clone();
         end.duplicate_on = found.next().map(|(other, ..)| label(node, other, ""));
         return (Some(peer), end);
     }
+
     let has_replied = |peer: &PeerName| replies.get(peer).is_some_and(Option::is_some);
     let silent = expected.filter(|(peer, _)| !has_replied(peer));
     end.is_absent = silent.is_none() && node.mesh.peers.iter().all(|peer| has_replied(&peer.name));
@@ -491,7 +524,7 @@ fn end(
     (silent.map(|(peer, _)| peer), end)
 }
 
-/// An address that no container has may still be in use, as behind an attached bridge. ARP tells.
+/// Checks with ARP that an address is unused. One that no container has may still be in use, as behind an attached bridge.
 async fn confirm_absence(peers: &Responder, means: &Means<'_>, address: IpAddr, end: &mut End) {
     if end.is_absent {
         let found = tokio::time::timeout(TIMEOUT, means.find(address, peers.us)).await;
@@ -516,6 +549,7 @@ async fn trace(
             .await
             .map(|_| peer);
     }
+
     let probed = peers.ask(source, Query::Probe(flow), PROBE_TIMEOUT).await;
     match watcher {
         Some(peer) => (
@@ -526,7 +560,7 @@ async fn trace(
     }
 }
 
-/// Follows the route between two peers, and has each tunnel on it probed.
+/// Follows the route between two peers, and asks each host on it to probe its tunnel to the next.
 async fn walk(
     peers: &Responder,
     node: &NodeStatus,
@@ -536,6 +570,7 @@ async fn walk(
     let Some((mut at, to)) = ends else {
         return Vec::new();
     };
+
     let mut hops = Vec::new();
     while at != to && hops.len() < HOPS_MAX {
         let reply: Option<Option<Hop>> = match replies.get(&at) {
@@ -555,6 +590,7 @@ async fn walk(
         let Some(next) = next else { break };
         at = next;
     }
+
     let test = |(at, reply): (PeerName, Option<Option<Hop>>)| async move {
         let next = match reply {
             None => Next::Unknown,
@@ -566,8 +602,9 @@ async fn walk(
                 Next::Tunnel(Box::new(hop), tested)
             }
         };
+
         // A host that has left the topology is still known to the allocator.
-        let owner = owners(node).and_then(|all| all.get(&at).copied());
+        let owner = owners(node).and_then(|owners| owners.get(&at).copied());
         Leg {
             host: label(node, at, owner.unwrap_or_default()),
             next,
@@ -581,10 +618,12 @@ pub(crate) async fn probe_ports(peers: &Responder, address: SocketAddr) -> Optio
     let listener = peers
         .status
         .full(move |status| Topology::new(&status.node.mesh).listener(address));
-    let (peer, token) = (listener.await.ok()??, token());
+    let peer = listener.await.ok()??;
+    let token = token();
     peers
         .ask::<bool>(peer, Query::Listen(token), TIMEOUT)
         .await?;
+
     let any = if address.is_ipv4() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED)
     } else {
@@ -593,13 +632,14 @@ pub(crate) async fn probe_ports(peers: &Responder, address: SocketAddr) -> Optio
     let socket = tokio::net::UdpSocket::bind((any, 0)).await.ok()?;
     for _ in 0..3 {
         for port in address.port()..=address.port().saturating_add(2) {
-            // One that cannot be sent does not arrive.
+            // A datagram that cannot be sent is reported like one that was lost.
             let _ = socket
                 .send_to(&token.to_be_bytes(), (address.ip(), port))
                 .await;
         }
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
+
     Some(
         peers
             .ask::<Recorded>(peer, Query::Collect(token), TIMEOUT)

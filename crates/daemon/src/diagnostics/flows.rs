@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ::flows::Merger;
 use api::v1::flows::{Flows, Host, HostState, Options, Page, PageRequest};
-use api::v1::hosts::HostState as Known;
+use api::v1::hosts::HostState as KnownState;
 use api::v1::query::Query;
 use futures_util::StreamExt as _;
 use linux::netlink::Netlink;
@@ -31,15 +31,17 @@ pub(crate) async fn gather(peers: &Responder, options: Options) -> Result<Flows,
         .status
         .full(|status| super::hosts::known(&status))
         .await?;
+    // This host comes first.
     known.truncate(if options.local { 1 } else { usize::MAX });
+
     let merger = Mutex::new(Merger::default());
     let complete = |(peer, known): (PeerName, api::v1::hosts::Host)| {
         let merger = &merger;
         async move {
             let (state, observed_secs) = match known.state {
-                Known::WeaveNet => (HostState::WeaveNet, None),
-                Known::Lost | Known::Stopped => (HostState::Absent, None),
-                Known::Answered | Known::NoAnswer | Known::NotAsked => {
+                KnownState::WeaveNet => (HostState::WeaveNet, None),
+                KnownState::Lost | KnownState::Stopped => (HostState::Absent, None),
+                KnownState::Answered | KnownState::NoAnswer | KnownState::NotAsked => {
                     fetch(peers, peer, options, merger).await
                 }
             };
@@ -51,11 +53,13 @@ pub(crate) async fn gather(peers: &Responder, options: Options) -> Result<Flows,
             }
         }
     };
-    let all = futures_util::stream::iter(Vec::from_iter(known.into_iter().map(complete)));
-    let hosts = all.buffered(CONCURRENT_MAX).collect().await;
+
+    let requests = futures_util::stream::iter(Vec::from_iter(known.into_iter().map(complete)));
+    let hosts = requests.buffered(CONCURRENT_MAX).collect().await;
     let mut merger = std::mem::take(&mut *locked(&merger));
 
-    let (mut node_subnets, mut pod_ranges) = (Vec::new(), Vec::new());
+    let mut node_subnets = Vec::new();
+    let mut pod_ranges = Vec::new();
     if let Some(nodes) = peers.cluster_nodes() {
         merger.set_nodes(&nodes);
         pod_ranges = nodes.pod_ranges();
@@ -67,7 +71,7 @@ pub(crate) async fn gather(peers: &Responder, options: Options) -> Result<Flows,
         domain: peers
             .status
             .dns()
-            .map(|it| it.domain().folded().trim_end_matches('.').to_owned()),
+            .map(|dns| dns.domain().folded().trim_end_matches('.').to_owned()),
         flows: task::run_blocking(move || merger.finish()).await,
         hosts,
         node_subnets: node_subnets.iter().map(Cidr::to_string).collect(),
@@ -110,7 +114,9 @@ async fn fetch(
             (None, None) => return (HostState::NoAnswer, None),
             (_, Some(_)) => break,
         };
-        (request.from, observed_secs) = (page.next, Some(page.observed_secs));
+
+        request.from = page.next;
+        observed_secs = Some(page.observed_secs);
         if !locked(merger).add(page) {
             break;
         }

@@ -43,8 +43,9 @@ pub(crate) async fn hosts(peers: &Responder, options: Options) -> Result<Vec<Hos
             host
         }
     };
-    let all = futures_util::stream::iter(Vec::from_iter(known.into_iter().map(complete)));
-    Ok(all.buffered(CONCURRENT_MAX).collect().await)
+
+    let requests = futures_util::stream::iter(Vec::from_iter(known.into_iter().map(complete)));
+    Ok(requests.buffered(CONCURRENT_MAX).collect().await)
 }
 
 async fn ask(peers: &Responder, peer: PeerName, options: Options) -> Option<Summary> {
@@ -71,14 +72,18 @@ pub(super) fn known(status: &Status) -> Vec<(PeerName, Host)> {
         acknowledged: Vec::new(),
         settings: BTreeMap::new(),
     };
-    let of_topology = mesh.peers.iter();
-    let mut all = BTreeMap::from_iter(
-        of_topology.map(|it| (it.name, host(it.name, &it.nickname, HostState::NotAsked))),
-    );
-    for link in mesh.connections.iter().filter(|it| it.weft.is_none()) {
+
+    let mut all = BTreeMap::from_iter(mesh.peers.iter().map(|peer| {
+        (
+            peer.name,
+            host(peer.name, &peer.nickname, HostState::NotAsked),
+        )
+    }));
+    for link in mesh.connections.iter().filter(|link| link.weft.is_none()) {
         let peer = link.remote;
         all.insert(peer, host(peer, &link.remote_nickname, HostState::WeaveNet));
     }
+
     for (peer, absence) in &status.absent {
         let state = if absence.is_lost() {
             HostState::Lost
@@ -89,25 +94,27 @@ pub(super) fn known(status: &Status) -> Vec<(PeerName, Host)> {
         absent.absent_secs = Some(status.unix_time.as_secs().saturating_sub(absence.since));
         all.insert(*peer, absent);
     }
-    let neighbours = BTreeSet::from_iter(mesh.connections.iter().map(|it| it.remote));
+
+    let neighbours = BTreeSet::from_iter(mesh.connections.iter().map(|link| link.remote));
     let mut all = Vec::from_iter(all);
     all.sort_by_key(|(peer, _)| (*peer != mesh.name, !neighbours.contains(peer)));
     all
 }
 
 fn fill(host: &mut Host, summary: Summary) {
-    let cut = |text: &str| text.chars().take(TEXT_CHARS_MAX).collect::<String>();
+    let truncate = |text: &str| text.chars().take(TEXT_CHARS_MAX).collect::<String>();
     let bounded = |troubles: Vec<Trouble>| {
-        let kept = troubles.iter().take(TROUBLES_MAX).map(|it| Trouble {
-            id: cut(&it.id),
-            what: cut(&it.what),
-            remedy: cut(&it.remedy),
-            severity: it.severity.as_deref().map(cut),
+        let kept = troubles.iter().take(TROUBLES_MAX).map(|trouble| Trouble {
+            id: truncate(&trouble.id),
+            what: truncate(&trouble.what),
+            remedy: truncate(&trouble.remedy),
+            severity: trouble.severity.as_deref().map(truncate),
         });
         kept.collect()
     };
+
     host.state = HostState::Answered;
-    host.version = summary.version.as_deref().map(cut);
+    host.version = summary.version.as_deref().map(truncate);
     host.attachments = Some(summary.attachments);
     host.troubles = bounded(summary.troubles);
     host.acknowledged = bounded(summary.acknowledged);

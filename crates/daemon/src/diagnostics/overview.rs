@@ -15,11 +15,11 @@ use crate::base::clock;
 use crate::cluster::driver::Stopped;
 use crate::status::model::Status;
 
-/// However many pages are open, so many peers are asked in each period, those first that were asked longest ago.
+/// How many peers are asked in each period, however many pages are open. Those that were asked longest ago come first.
 const ASKED_MAX: usize = 16;
 const PERIOD: Duration = Duration::from_millis(900);
-/// The overview of a large network has megabytes. For each so many peers, the page waits one more period between its
-/// requests, and each request asks correspondingly more peers.
+/// The overview of a large network takes megabytes. For every `PEERS_PER_PERIOD` peers, the page waits one more period
+/// between its requests, and each request asks correspondingly more peers.
 const PEERS_PER_PERIOD: usize = 250;
 const PERIODS_MAX: usize = 4;
 const TIMEOUT: Duration = Duration::from_millis(500);
@@ -28,10 +28,11 @@ const TROUBLES_MAX: usize = 16;
 /// The memory for the summaries of all peers, which share it equally, and for that of one, in bytes.
 const ALL_BYTES_MAX: usize = 16 << 20;
 const PEER_BYTES_MAX: usize = 64 << 10;
-/// The longest sentence, name and path that are kept of a summary, in bytes.
+/// The longest sentence, name, path and tunnel kind that are kept of a summary, in bytes.
 const SENTENCE_BYTES_MAX: usize = 768;
 const NAME_BYTES_MAX: usize = 64;
 const PATH_BYTES_MAX: usize = 256;
+const KIND_BYTES_MAX: usize = 16;
 
 /// The summaries of other peers.
 #[derive(Default)]
@@ -54,46 +55,61 @@ struct Kept {
 impl Kept {
     /// Keeps tunnels up to half of `bytes_max`, then health conditions, and namespaces in what is left.
     fn new(summary: &Summary, bytes_max: usize) -> Self {
-        let version = summary.version.as_ref().map(|it| cut(it, NAME_BYTES_MAX));
+        let version = summary
+            .version
+            .as_ref()
+            .map(|version| truncate(version, NAME_BYTES_MAX));
         let mut bytes = version.as_ref().map_or(0, String::len);
         let mut fits = |size: usize, limit: usize| {
             let is_fitting = bytes + size <= limit;
             bytes += if is_fitting { size } else { 0 };
             is_fitting
         };
+
         let tunnels = summary.tunnels.iter();
         let tunnels = tunnels
-            .filter_map(|(peer, kind)| Some((peer.parse().ok()?, cut(kind, 16))))
-            .take_while(|it| fits(size_of_val(it) + it.1.len(), bytes_max / 2))
+            .filter_map(|(peer, kind)| Some((peer.parse().ok()?, truncate(kind, KIND_BYTES_MAX))))
+            .take_while(|tunnel| fits(size_of_val(tunnel) + tunnel.1.len(), bytes_max / 2))
             .collect();
+
         let troubles = summary
             .troubles
             .iter()
             .take(TROUBLES_MAX)
-            .map(|it| Trouble {
-                id: cut(&it.id, NAME_BYTES_MAX),
-                what: cut(&it.what, SENTENCE_BYTES_MAX),
-                remedy: cut(&it.remedy, SENTENCE_BYTES_MAX),
-                severity: it.severity.as_ref().map(|it| cut(it, NAME_BYTES_MAX)),
+            .map(|trouble| Trouble {
+                id: truncate(&trouble.id, NAME_BYTES_MAX),
+                what: truncate(&trouble.what, SENTENCE_BYTES_MAX),
+                remedy: truncate(&trouble.remedy, SENTENCE_BYTES_MAX),
+                severity: trouble
+                    .severity
+                    .as_ref()
+                    .map(|severity| truncate(severity, NAME_BYTES_MAX)),
             });
-        let size = |it: &Trouble| {
-            let texts = [&it.id, &it.what, &it.remedy]
+        let size = |trouble: &Trouble| {
+            let texts = [&trouble.id, &trouble.what, &trouble.remedy]
                 .into_iter()
-                .chain(&it.severity);
-            size_of_val(it) + texts.map(String::len).sum::<usize>()
+                .chain(&trouble.severity);
+            size_of_val(trouble) + texts.map(String::len).sum::<usize>()
         };
         let troubles = troubles
-            .take_while(|it| fits(size(it), bytes_max))
+            .take_while(|trouble| fits(size(trouble), bytes_max))
             .collect();
-        let namespaces = summary.namespaces.iter().map(|it| Namespace {
-            id: cut(&it.id, PATH_BYTES_MAX),
-            name: cut(&it.name, PATH_BYTES_MAX),
-            address: it.address,
-            ipv6_address: it.ipv6_address,
+
+        let namespaces = summary.namespaces.iter().map(|namespace| Namespace {
+            id: truncate(&namespace.id, PATH_BYTES_MAX),
+            name: truncate(&namespace.name, PATH_BYTES_MAX),
+            address: namespace.address,
+            ipv6_address: namespace.ipv6_address,
         });
         let namespaces = namespaces
-            .take_while(|it| fits(size_of_val(it) + it.id.len() + it.name.len(), bytes_max))
+            .take_while(|namespace| {
+                fits(
+                    size_of_val(namespace) + namespace.id.len() + namespace.name.len(),
+                    bytes_max,
+                )
+            })
             .collect();
+
         Self {
             host: Host {
                 version,
@@ -107,8 +123,8 @@ impl Kept {
     }
 }
 
-/// Returns the characters of a text that end within so many bytes.
-fn cut(text: &str, bytes_max: usize) -> String {
+/// Returns the longest prefix of `text` that has at most `bytes_max` bytes.
+fn truncate(text: &str, bytes_max: usize) -> String {
     let end = (0..=bytes_max).rfind(|end| text.is_char_boundary(*end));
     text[..end.unwrap_or(0)].to_owned()
 }
@@ -120,7 +136,7 @@ impl Known {
     }
 
     fn keep(&mut self, peer: PeerName, summary: Option<&Summary>) {
-        let kept = summary.map(|it| Arc::new(Kept::new(it, self.share())));
+        let kept = summary.map(|summary| Arc::new(Kept::new(summary, self.share())));
         self.peers.insert(peer, (Some(clock::now()), kept));
     }
 
@@ -129,9 +145,10 @@ impl Known {
         self.peers = peers
             .map(|peer| (peer, self.peers.remove(&peer).unwrap_or_default()))
             .collect();
+
         let share = self.share();
         for entry in self.peers.values_mut() {
-            if entry.1.as_ref().is_some_and(|it| it.bytes > share) {
+            if entry.1.as_ref().is_some_and(|kept| kept.bytes > share) {
                 *entry = (None, None);
             }
         }
@@ -157,7 +174,9 @@ impl Summaries {
             self.with(|known| known.keep(peer, summary.as_ref()));
         };
         join_all(self.take_turn().into_iter().map(ask)).await;
-        let (this, namespaces) = (Arc::clone(self), peers.namespaces());
+
+        let this = Arc::clone(self);
+        let namespaces = peers.namespaces();
         peers
             .status
             .full(move |status| format(this.build(status, namespaces)))
@@ -175,9 +194,16 @@ impl Summaries {
                 return Vec::new();
             }
             known.due = Some(now + PERIOD * known.periods());
-            let mut all = Vec::from_iter(known.peers.iter().map(|(peer, (at, _))| (*at, *peer)));
-            all.sort_unstable();
-            all.into_iter()
+
+            let mut by_last_asked = Vec::from_iter(
+                known
+                    .peers
+                    .iter()
+                    .map(|(peer, (asked_at, _))| (*asked_at, *peer)),
+            );
+            by_last_asked.sort_unstable();
+            by_last_asked
+                .into_iter()
                 .take(ASKED_MAX * known.periods() as usize)
                 .map(|(_, peer)| peer)
                 .collect()
@@ -187,31 +213,36 @@ impl Summaries {
     fn build(&self, mut status: Status, namespaces: Vec<Namespace>) -> Overview {
         let mesh = &mut status.node.mesh;
         let indexes: BTreeMap<PeerName, usize> =
-            mesh.peers.iter().map(|it| it.name).zip(0..).collect();
+            mesh.peers.iter().map(|peer| peer.name).zip(0..).collect();
+
         let summaries = self.with(|known| {
             known.set_peers(indexes.keys().copied().filter(|peer| *peer != mesh.name));
             Vec::from_iter(
                 known
                     .peers
                     .iter()
-                    .filter_map(|(peer, (_, it))| Some((*peer, it.clone()?))),
+                    .filter_map(|(peer, (_, kept))| Some((*peer, kept.clone()?))),
             )
         });
+
         let pair = |one: PeerName, other: PeerName| {
-            let (one, other) = (*indexes.get(&one)?, *indexes.get(&other)?);
+            let one = *indexes.get(&one)?;
+            let other = *indexes.get(&other)?;
             Some((one.min(other), one.max(other)))
         };
-        // How many ends call each link established, and its tunnel.
+
+        // For each link, how many of its ends report it as established, and its tunnel.
         let mut links: BTreeMap<(usize, usize), (usize, Option<String>)> = BTreeMap::new();
         for peer in &mut mesh.peers {
-            for it in std::mem::take(&mut peer.connections) {
-                if let Some(pair) = pair(peer.name, it.remote) {
-                    links.entry(pair).or_default().0 += usize::from(it.established);
+            for connection in std::mem::take(&mut peer.connections) {
+                if let Some(pair) = pair(peer.name, connection.remote) {
+                    links.entry(pair).or_default().0 += usize::from(connection.established);
                 }
             }
         }
-        let theirs = summaries.iter().flat_map(|(peer, it)| {
-            it.tunnels
+
+        let theirs = summaries.iter().flat_map(|(peer, kept)| {
+            kept.tunnels
                 .iter()
                 .map(|(other, kind)| (pair(*peer, *other), kind.as_str()))
         });
@@ -224,9 +255,10 @@ impl Summaries {
                 link.1 = Some(kind.to_owned());
             }
         }
+
         let hosts = summaries
             .iter()
-            .map(|(peer, it)| (peer.to_string(), it.host.clone()));
+            .map(|(peer, kept)| (peer.to_string(), kept.host.clone()));
         Overview {
             hosts: hosts.collect(),
             namespaces,
@@ -241,11 +273,12 @@ impl Summaries {
 }
 
 fn without_deprecated(mut status: api::v1::Status) -> api::v1::Status {
-    status
-        .connections
-        .iter_mut()
-        .for_each(|it| it.deprecated = None);
-    status.peers.iter_mut().for_each(|it| it.deprecated = None);
+    for connection in &mut status.connections {
+        connection.deprecated = None;
+    }
+    for peer in &mut status.peers {
+        peer.deprecated = None;
+    }
     if let Some(ipam) = &mut status.ipam {
         ipam.deprecated = None;
     }
@@ -282,18 +315,20 @@ mod tests {
         let mut known = Known::default();
         for (count, is_whole) in [(200, true), (4096, false)] {
             known.set_peers((0..count).map(PeerName::from_u64));
-            let unasked = known.peers.iter().filter(|it| it.1.0.is_none());
-            for peer in Vec::from_iter(unasked.map(|it| *it.0)) {
+            let unasked = known.peers.iter().filter(|entry| entry.1.0.is_none());
+            for peer in Vec::from_iter(unasked.map(|entry| *entry.0)) {
                 known.keep(peer, Some(&large));
             }
-            let kept = Vec::from_iter(known.peers.values().map(|it| it.1.clone().unwrap()));
-            let texts = kept.iter().flat_map(|it| &it.host.troubles);
-            let bytes: usize = texts.map(|it| it.what.len() + it.remedy.len()).sum();
+            let kept = Vec::from_iter(known.peers.values().map(|entry| entry.1.clone().unwrap()));
+            let texts = kept.iter().flat_map(|summary| &summary.host.troubles);
+            let bytes: usize = texts
+                .map(|trouble| trouble.what.len() + trouble.remedy.len())
+                .sum();
             assert!(bytes <= ALL_BYTES_MAX, "{bytes}");
-            for it in kept {
-                assert!(!it.host.troubles.is_empty() && it.tunnels.len() >= 8);
+            for summary in kept {
+                assert!(!summary.host.troubles.is_empty() && summary.tunnels.len() >= 8);
                 assert_eq!(
-                    (it.host.troubles.len(), it.tunnels.len()) == (16, 200),
+                    (summary.host.troubles.len(), summary.tunnels.len()) == (16, 200),
                     is_whole
                 );
             }

@@ -24,7 +24,7 @@ const CONTAINER_BYTES_MAX: usize = 64 << 10;
 const HOST_BYTES_MAX: usize = 16 << 20;
 /// A page ends with the description that fills this size, so it stays within the limit of a reply.
 const PAGE_BYTES: usize = 128 << 10;
-/// How long a peer is told of changes after it has asked. It asks every minute.
+/// How long a peer is notified of changes after its last query. It queries every minute.
 const SUBSCRIPTION_TIME: Duration = Duration::from_secs(150);
 const SUBSCRIBERS_MAX: usize = 1024;
 /// How much of a storage's SHA-256 hash is sent.
@@ -71,7 +71,7 @@ pub(super) struct ListChanges {
 impl ListChanges {
     pub(super) async fn next(&mut self) {
         tokio::select! {
-            // After missed changes, the list is right all the same.
+            // Missed changes do no harm, because the whole list is read again.
             _ = self.table.next() => {}
             _ = self.reports.changed() => {}
         }
@@ -229,6 +229,7 @@ impl OwnContainers {
             }
         }
 
+        // A container that shares another's network namespace has that one's addresses.
         for (id, owner) in reports
             .iter()
             .filter_map(|(id, report)| Some((id, report.network_owner.as_ref()?)))
@@ -287,6 +288,7 @@ impl OwnContainers {
         if request.known_version == Some(version) {
             return Some(page);
         }
+
         let mut bytes = 0;
         for (index, container) in containers.into_iter().enumerate().skip(request.from) {
             if bytes >= PAGE_BYTES {
@@ -299,7 +301,7 @@ impl OwnContainers {
         Some(page)
     }
 
-    /// Records that a peer has this version. Returns whether that is news.
+    /// Records that a peer has this version. Returns whether the record has changed.
     pub(super) fn subscribe(&self, peer: PeerName, version: u64) -> bool {
         let mut subscribers = locked(&self.subscribers);
         if subscribers.len() >= SUBSCRIBERS_MAX && !subscribers.contains_key(&peer) {
@@ -338,9 +340,10 @@ fn json_size(container: &Container) -> usize {
     serde_json::to_vec(container).map_or(usize::MAX, |json| json.len())
 }
 
-/// Leaves whole containers out, because a label that is cut off may be the one that requires a password.
+/// Applies the size limits. It omits whole containers, because a dropped label may be the one that requires a password.
 fn bounded(all: Vec<Container>) -> List {
-    let (mut list, mut total_bytes) = (List::default(), 0);
+    let mut list = List::default();
+    let mut total_bytes = 0;
     for container in all {
         let bytes = json_size(&container);
         if bytes > CONTAINER_BYTES_MAX || total_bytes + bytes > HOST_BYTES_MAX {

@@ -34,7 +34,9 @@ const TIME_MAX: Duration = Duration::from_millis(3500);
 /// The timeout for finding a container by its name.
 const RUNTIME_TIME_MAX: Duration = Duration::from_secs(1);
 /// The interval between polls for a probe's response. The node measures the RTT, so polling does not affect it.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// The most peers that the error about an ambiguous target names.
+const AMBIGUOUS_LABELS_MAX: usize = 8;
 
 /// Why nothing was measured.
 #[derive(Debug, thiserror::Error)]
@@ -68,14 +70,16 @@ pub(crate) struct Means<'a> {
 impl Means<'_> {
     /// Measures the path to the peer or container that `word` names.
     pub(crate) async fn ping(&self, word: &str) -> Result<Ping, PingError> {
-        let end = clock::now() + TIME_MAX;
+        let deadline = clock::now() + TIME_MAX;
         let snapshot = self.driver.snapshot().await?;
         let node = task::run_blocking(move || snapshot.status(clock::now())).await;
-        let gone = of_absent(&self.absent(&node), word);
+        let absent = absent_result(&self.absent(&node), word);
+
         let NodeStatus { mesh, names, .. } = node;
         let topology = Topology::new(&mesh);
         let mut meant = topology.meant_by(word);
         if meant.is_empty() {
+            // The word may be a peer as it was configured, with or without its port.
             let is_given = |text: &str| {
                 text == word
                     || text
@@ -93,40 +97,43 @@ impl Means<'_> {
                 }
             }
         }
+
         let families = self.endpoints.families().configured;
         let only_prefix = families.prefix().filter(|_| !families.has_ipv4());
         let address = match word.parse() {
             Err(_) if meant.is_empty() => self
                 .addresses_of(word, names)
                 .await
-                .and_then(|all| Some(in_family(*all.first()?, only_prefix))),
+                .and_then(|addresses| Some(in_family(*addresses.first()?, only_prefix))),
             parsed => parsed.ok(),
         };
+
         let meant = Vec::from_iter(meant);
         let (peer, container) = match (&meant[..], address) {
             ([peer], _) => (*peer, None),
             ([], Some(address)) if address.is_ipv4() || families.prefix().is_some() => {
                 match self.find(address, mesh.name).await? {
                     Some((peer, container)) => (peer, container),
-                    None => return Ok(gone.unwrap_or_else(|| silence(address, &mesh))),
+                    None => return Ok(absent.unwrap_or_else(|| silence(address, &mesh))),
                 }
             }
             ([], Some(address)) => return Err(PingError::NotIpv4(address)),
-            ([], None) => return gone.ok_or_else(|| PingError::Unknown(printable(word))),
+            ([], None) => return absent.ok_or_else(|| PingError::Unknown(printable(word))),
             (several, _) => {
                 let labels: Vec<_> = several
                     .iter()
-                    .take(8)
-                    .map(|of| topology.label(*of))
+                    .take(AMBIGUOUS_LABELS_MAX)
+                    .map(|peer| topology.label(*peer))
                     .collect();
                 return Err(PingError::Ambiguous(printable(word), labels.join(", ")));
             }
         };
+
         let mut ping = self
-            .measure(&mesh, &topology, (peer, container), end)
+            .measure(&mesh, &topology, (peer, container), deadline)
             .await?;
-        if let Some(gone) = gone.filter(|_| !ping.answered) {
-            ping.error = gone.error;
+        if let Some(absent) = absent.filter(|_| !ping.answered) {
+            ping.error = absent.error;
         }
         Ok(ping)
     }
@@ -143,7 +150,7 @@ impl Means<'_> {
         mesh: &MeshStatus,
         topology: &Topology<'_>,
         (peer, container): (PeerName, Option<Container>),
-        end: Instant,
+        deadline: Instant,
     ) -> Result<Ping, Stopped> {
         let mut ping = Ping {
             peer: Some(topology.named(peer)),
@@ -152,29 +159,34 @@ impl Means<'_> {
             relay_reason: topology
                 .relay(peer)
                 .and_then(|_| mesh.relay_reasons.get(&peer))
-                .map(|it| it.as_str().to_owned()),
+                .map(|reason| reason.as_str().to_owned()),
             container,
             ..Ping::default()
         };
+
         let hop = topology.hop(peer).unwrap_or(peer);
         let mut connections = mesh.connections.iter();
-        let (mut reason, mut is_new, mut is_silent) = (None, false, false);
+        let mut reason = None;
+        let mut is_new = false;
+        let mut is_silent = false;
         if let Some(connection) = connections.find(|connection| connection.remote == hop) {
             // TCP is tested only after the tunnel has been declared dead.
             is_new = connection.established;
             is_silent = connection.response != Response::Responding;
-            (ping.tunnel, reason) = test_tunnel(self.driver, connection.link, end)
+            (ping.tunnel, reason) = test_tunnel(self.driver, connection.link, deadline)
                 .await?
                 .unzip();
             ping.link = self.link(connection).await;
         }
+
         let is_tested = ping.tunnel.as_ref().is_some_and(|tunnel| tunnel.answered);
         let is_tcp = ping
             .tunnel
             .as_ref()
-            .is_some_and(|it| it.kind == overlay::kind::Kind::Tcp.name());
+            .is_some_and(|tunnel| tunnel.kind == overlay::kind::Kind::Tcp.name());
         let has_route = topology.hop(peer).is_some();
         ping.answered = ping.local || ping.container.is_some() || (is_tested && has_route);
+
         ping.error = (!ping.answered).then(|| match (reason, topology.label(hop)) {
             (Some(_), hop) if !is_tested && is_tcp => format!("no response from {hop} over the TCP tunnel: check that it is running"),
             (Some(_), hop) if !is_tested && is_new => format!("no response from {hop}: it is down or cut off, or a firewall has begun to drop the tunnel's packets; try again in 15 seconds to learn which"),
@@ -195,16 +207,19 @@ impl Means<'_> {
         names: Option<NamesSnapshot>,
     ) -> Option<Vec<Ipv4Addr>> {
         let name = word.to_owned();
-        let look_up = move || Some(names?.addresses_of(&name)).filter(|all| !all.is_empty());
-        if let Some(all) = task::run_blocking(look_up).await {
-            return Some(all);
+        let look_up =
+            move || Some(names?.addresses_of(&name)).filter(|addresses| !addresses.is_empty());
+        if let Some(addresses) = task::run_blocking(look_up).await {
+            return Some(addresses);
         }
+
         let located = tokio::time::timeout(RUNTIME_TIME_MAX, self.endpoints.locate(word)).await;
         let target = located
             .ok()
             .and_then(Result::ok)
             .unwrap_or_else(|| Target::bare(Sandbox::Netns(word.to_owned())));
         let netns = Endpoints::netns_id(target.sandbox).await.ok()??;
+
         let endpoint = self
             .endpoints
             .list()
@@ -226,20 +241,23 @@ impl Means<'_> {
         address: IpAddr,
         us: PeerName,
     ) -> io::Result<Option<(PeerName, Option<Container>)>> {
-        let (bridge, plane) = (self.bridge.to_owned(), Arc::clone(self.plane));
+        let bridge = self.bridge.to_owned();
+        let plane = Arc::clone(self.plane);
         let find = move || {
             let mut netlink = Netlink::open().map_err(io::Error::other)?;
             let own = netlink.all_addresses().map_err(io::Error::other)?;
             if own.iter().any(|(_, own)| own.address() == address) {
                 return Ok(Some((us, None)));
             }
+
             let bridge = netlink.require_link(&bridge).map_err(io::Error::other)?;
-            let Some(found) = ask(&bridge, address)? else {
+            let Some(found) = run_arp_probe(&bridge, address)? else {
                 return Ok(None);
             };
+
             // A remote reply has passed the data plane, which has learned its MAC address.
             let mut macs = plane.macs(clock::now()).into_iter();
-            let place = macs.find(|(mac, ..)| *mac == found.mac);
+            let learned = macs.find(|(mac, ..)| *mac == found.mac);
             let container = Container {
                 address: address.to_string(),
                 mac: found.mac.to_string(),
@@ -247,8 +265,12 @@ impl Means<'_> {
                 mtu_bytes: found.mtu_bytes,
                 mtu_confirmed: found.is_confirmed,
             };
-            Ok(Some((place.map_or(us, |place| place.1), Some(container))))
+            Ok(Some((
+                learned.map_or(us, |(_, peer, _)| peer),
+                Some(container),
+            )))
         };
+
         task::run_blocking(find).await
     }
 
@@ -263,12 +285,12 @@ impl Means<'_> {
     }
 }
 
-/// Probes a tunnel until its RTT and loss are measured or `end` passes. Returns the tunnel and why it was chosen, or `None`
+/// Probes a tunnel until its RTT and loss are measured or `deadline` passes. Returns the tunnel and why it was chosen, or `None`
 /// if it is gone.
 pub(super) async fn test_tunnel(
     driver: &Handle,
     link: LinkId,
-    end: Instant,
+    deadline: Instant,
 ) -> Result<Option<(Tunnel, String)>, Stopped> {
     let start = clock::now();
     let mut due = start;
@@ -277,25 +299,30 @@ pub(super) async fn test_tunnel(
             driver.ask(TestTunnel(link)).await?;
             due = clock::now() + PROBE_TIMEOUT;
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+
+        tokio::time::sleep(POLL_INTERVAL).await;
         let counts = driver.counts().await?;
         let Some(status) = counts.tunnels.iter().find(|tunnel| tunnel.link == link) else {
             return Ok(None);
         };
         let tunnel = tested_since(status, start);
-        if (tunnel.test.is_some() && !status.loss.is_measuring) || clock::now() >= end {
+        if (tunnel.test.is_some() && !status.loss.is_measuring) || clock::now() >= deadline {
             return Ok(Some((tunnel, status.reason.to_string())));
         }
     }
 }
 
 /// Runs an ARP and path MTU probe. Blocks until it is done.
-fn ask(bridge: &linux::netlink::Link, address: IpAddr) -> io::Result<Option<ArpProbeResult>> {
+fn run_arp_probe(
+    bridge: &linux::netlink::Link,
+    address: IpAddr,
+) -> io::Result<Option<ArpProbeResult>> {
     let mac = bridge.mac.ok_or(io::ErrorKind::AddrNotAvailable)?;
     let frames = FrameSockets::open(
         bridge.index,
         address.is_ipv4().then_some(arp_probe::DUMMY_SOURCE),
     )?;
+
     let mut probe = ArpProbe::new(address, mac, bridge.mtu_bytes as usize, clock::now());
     while let Some(due) = probe.poll_timeout() {
         while let Some(frame) = probe.poll_frame() {
@@ -312,12 +339,14 @@ fn ask(bridge: &linux::netlink::Link, address: IpAddr) -> io::Result<Option<ArpP
 /// Describes a tunnel, ignoring measurements from before `start`.
 fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
     let answered = status.liveness.acked_at >= Some(start);
-    let trip = status.liveness.round_trip.filter(|_| answered);
-    let test = trip.filter(|trip| trip.sent_at >= start).map(|trip| Test {
-        rtt_us: micros(trip.duration),
-        packet_bytes: trip.packet_bytes,
-        tested_by: status.rtt_tunnel.to_owned(),
-    });
+    let round_trip = status.liveness.round_trip.filter(|_| answered);
+    let test = round_trip
+        .filter(|round_trip| round_trip.sent_at >= start)
+        .map(|round_trip| Test {
+            rtt_us: micros(round_trip.duration),
+            packet_bytes: round_trip.packet_bytes,
+            tested_by: status.rtt_tunnel.to_owned(),
+        });
     Tunnel {
         kind: status.name.to_owned(),
         encrypted: status.cipher.is_some(),
@@ -329,19 +358,28 @@ fn tested_since(status: &TunnelStatus, start: Instant) -> Tunnel {
 }
 
 /// Returns the result if the word names a peer that is lost or stopped, or one of its containers.
-fn of_absent(absent: &[(PeerName, Absence)], word: &str) -> Option<Ping> {
-    let is_meant =
-        |(peer, it): &&(PeerName, Absence)| it.nickname == word || word.parse() == Ok(*peer);
+fn absent_result(absent: &[(PeerName, Absence)], word: &str) -> Option<Ping> {
+    let is_meant = |(peer, absence): &&(PeerName, Absence)| {
+        absence.nickname == word || word.parse() == Ok(*peer)
+    };
     let (peer, error) = match absent.iter().find(is_meant) {
-        Some(peer @ (_, it)) => (peer, format!("{} {}", it.nickname, it.predicate())),
+        Some(peer @ (_, absence)) => (
+            peer,
+            format!("{} {}", absence.nickname, absence.predicate()),
+        ),
         None => {
-            let (peer @ (_, it), _) = find_container(absent, word)?;
+            let (peer @ (_, absence), _) = find_container(absent, word)?;
             (
                 peer,
-                format!("{word} was on {}, which {}", it.nickname, it.predicate()),
+                format!(
+                    "{word} was on {}, which {}",
+                    absence.nickname,
+                    absence.predicate()
+                ),
             )
         }
     };
+
     Some(Ping {
         peer: Some(api::ping::Peer {
             name: peer.0.to_string(),
@@ -360,6 +398,7 @@ fn not_connected(text: &str, mesh: &MeshStatus) -> Ping {
     };
     only.resolved.retain(|given, _| given == text);
     only.unresolved.retain(|given| given == text);
+
     let why = failures::main_reason(&only).map_or_else(
         || "'status connections' shows why".to_owned(),
         |reason| reason.to_string(),

@@ -28,7 +28,7 @@ const ASK_TIMEOUT: Duration = Duration::from_millis(500);
 const NOTICE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Decides when to ask a neighbour for its table.
-struct Asking {
+struct QuerySchedule {
     count: usize,
     has_answer: bool,
     lost: usize,
@@ -40,27 +40,30 @@ struct Asking {
 pub(crate) async fn watch(peers: Arc<Responder>) {
     let mut changes = peers.driver.peer_changes();
     let mut earlier_names = None;
-    let mut asking = Asking {
+    let mut schedule = QuerySchedule {
         count: 0,
         has_answer: false,
         lost: 0,
         interval: ASK_INTERVAL_MIN,
         due: clock::now(),
     };
+
     while let Ok(snapshot) = peers.driver.snapshot().await {
         let names = std::mem::replace(&mut earlier_names, snapshot.names().cloned());
         let records = peers.status.records();
         let (node, lost) = task::run_blocking(move || observe(&records, &snapshot, names)).await;
-        if let Some(neighbour) = asking.next(&node.mesh, lost) {
+
+        if let Some(neighbour) = schedule.next(&node.mesh, lost) {
             let reply = peers.ask(neighbour, Query::Absences, ASK_TIMEOUT).await;
             let notices: Option<Vec<AbsenceNotice>> = reply;
-            asking.has_answer |= notices.is_some();
+            schedule.has_answer |= notices.is_some();
             for notice in notices.iter().flatten().take(RECORDS_MAX) {
                 peers.merge_absence(notice);
             }
         }
+
         tokio::time::sleep(PAUSE).await;
-        // The driver's end shows in the next snapshot.
+        // If the driver has stopped, the next snapshot fails and ends the loop.
         let _ = tokio::time::timeout(PERIOD, changes.changed()).await;
     }
 }
@@ -72,56 +75,66 @@ fn observe(
     snapshot: &NodeSnapshot,
     earlier_names: Option<NamesSnapshot>,
 ) -> (NodeStatus, usize) {
-    let (node, now) = (
-        snapshot.own_status(clock::now()),
-        clock::unix_time().as_secs(),
-    );
+    let node = snapshot.own_status(clock::now());
+    let now = clock::unix_time().as_secs();
+
     let entries = std::cell::LazyCell::new(|| {
         let tables = node.names.iter().chain(&earlier_names);
         Vec::from_iter(tables.map(NamesSnapshot::entries))
     });
     let names_of = |peer| {
-        let mut tables = entries.iter().map(|all| {
-            let live = all
+        let mut tables = entries.iter().map(|table| {
+            let live = table
                 .iter()
-                .filter(|it| it.origin == peer && it.tombstone == 0);
-            Vec::from_iter(live.map(|it| (it.hostname.to_string(), it.address)))
+                .filter(|entry| entry.origin == peer && entry.tombstone == 0);
+            Vec::from_iter(live.map(|entry| (entry.hostname.to_string(), entry.address)))
         });
-        tables.find(|it| !it.is_empty()).unwrap_or_default()
+        tables.find(|names| !names.is_empty()).unwrap_or_default()
     };
+
     let links = node.mesh.connections.iter();
     let seen = Observation {
         addresses: links
-            .map(|it| (it.remote, it.remote_address.ip()))
+            .map(|link| (link.remote, link.remote_address.ip()))
             .collect(),
         peers: snapshot.peers().collect(),
         owners: owners(&node),
         names_of: &names_of,
     };
+
     records.absences().observe(&seen, now);
     records.observe_neighbours(&node.mesh);
     records.save();
+
     let absent = records.absences().absent(&node, now);
-    let lost = absent.iter().filter(|(_, it)| it.is_lost()).count();
+    let lost = absent
+        .iter()
+        .filter(|(_, absence)| absence.is_lost())
+        .count();
     drop(entries);
     (node, lost)
 }
 
-impl Asking {
+impl QuerySchedule {
     fn next(&mut self, mesh: &MeshStatus, lost: usize) -> Option<PeerName> {
         let now = clock::now();
         if std::mem::replace(&mut self.lost, lost) != lost {
-            (self.interval, self.due) = (ASK_INTERVAL_MIN, now);
+            self.interval = ASK_INTERVAL_MIN;
+            self.due = now;
         }
+
         let is_new = !self.has_answer && self.count < FIRST_ASKS_MAX;
         if now < self.due || (lost == 0 && !is_new) {
             return None;
         }
-        let able = mesh.connections.iter();
-        let able = Vec::from_iter(able.filter(|it| it.established && it.weft.is_some()));
+
+        let weft_links = mesh.connections.iter();
+        let weft_links =
+            Vec::from_iter(weft_links.filter(|link| link.established && link.weft.is_some()));
         // The UID spreads the queries of all hosts over the neighbours.
         let turn = self.count.wrapping_add(mesh.uid as usize);
-        let neighbour = able[turn.checked_rem(able.len())?].remote;
+        let neighbour = weft_links[turn.checked_rem(weft_links.len())?].remote;
+
         self.count += 1;
         self.due = now + self.interval;
         self.interval = (self.interval * 2).min(ASK_INTERVAL_MAX);
@@ -150,6 +163,7 @@ pub(crate) async fn announce_removal(peers: &Responder, word: &str) -> bool {
     let Some(mut notice) = removed else {
         return false;
     };
+
     task::run_blocking(move || records.save()).await;
     notice.nickname.clear();
     tell_all(peers, notice).await;

@@ -20,7 +20,7 @@ pub(crate) async fn serve(driver: Handle) {
     let driver = &driver;
     let run = |test| async move {
         let loss = measure(driver, test).await;
-        // The driver's end also ends the stream.
+        // If the driver has stopped, the stream ends too.
         let _ = driver.ask(RelayReport { test, loss }).await;
     };
     let tests = futures_util::stream::poll_fn(|context| tests.poll_recv(context));

@@ -245,12 +245,16 @@ impl Responder {
     /// Probes the tunnel to a neighbour.
     async fn test(&self, to: PeerName) -> Option<api::ping::Tunnel> {
         let counts = self.driver.counts().await.ok()?;
-        let link = counts.tunnels.iter().find(|it| it.remote == to)?.link;
+        let link = counts
+            .tunnels
+            .iter()
+            .find(|tunnel| tunnel.remote == to)?
+            .link;
         let tested = test_tunnel(&self.driver, link, clock::now() + TEST_TIME).await;
         Some(tested.ok()??.0)
     }
 
-    /// Takes over what another peer says of an absent one.
+    /// Records another peer's notice about an absent peer.
     pub(super) fn merge_absence(&self, notice: &AbsenceNotice) {
         if notice.name.parse() != Ok(self.us) {
             let now = clock::unix_time().as_secs();
@@ -269,11 +273,12 @@ impl Responder {
 
     /// Keeps a recording until it is collected or has expired.
     fn keep(&self, key: (PeerName, u16), pending: Pending) -> Option<Value> {
-        let mut all = lock(&self.recordings);
-        if all.len() >= RECORDINGS_MAX {
+        let mut kept = lock(&self.recordings);
+        if kept.len() >= RECORDINGS_MAX {
             return None;
         }
-        all.insert(key, pending);
+        kept.insert(key, pending);
+
         let recordings = Arc::clone(&self.recordings);
         self.tasks.detach("end of a recording", async move {
             tokio::time::sleep(RECORDING_TIME).await;

@@ -18,17 +18,18 @@ use wire::Cidr;
 
 use crate::base::clock;
 
-/// Probes are sent so often, this far apart, unless all have been answered.
+/// The most rounds of probes, and the time between them. Probing ends once all probes have been answered.
 const ROUNDS: usize = 3;
 const ROUND_TIME: Duration = Duration::from_millis(300);
-const LOOK_PAUSE: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An interface with a certain address.
 struct Holder {
     netns: Netns,
     name: String,
+    /// The address that was looked for, with its prefix length.
     cidr: Cidr,
-    all: Vec<Cidr>,
+    all_cidrs: Vec<Cidr>,
     is_port_up: bool,
 }
 
@@ -39,29 +40,38 @@ fn holders(bridge: &str, addresses: [IpAddr; 2]) -> io::Result<[Vec<Holder>; 2]>
     let exposed = netlink
         .require_link(bridge)
         .and_then(|link| netlink.addresses(&link));
+
     let host = (
         Netns::current().map_err(io::Error::other)?,
         bridge.to_owned(),
         exposed.map_err(io::Error::other)?,
         true,
     );
-    let all = attachments
-        .into_iter()
-        .map(|it| (it.netns, it.interface, it.addresses, it.port.up));
+    let attached = attachments.into_iter().map(|attachment| {
+        (
+            attachment.netns,
+            attachment.interface,
+            attachment.addresses,
+            attachment.port.up,
+        )
+    });
+
     let mut found = [Vec::new(), Vec::new()];
-    for (netns, name, all, is_port_up) in all.chain([host]) {
-        let with = |end: usize| {
+    for (netns, name, all_cidrs, is_port_up) in attached.chain([host]) {
+        let match_end = |end: usize| {
             Some((
                 end,
-                *all.iter().find(|cidr| cidr.address() == addresses[end])?,
+                *all_cidrs
+                    .iter()
+                    .find(|cidr| cidr.address() == addresses[end])?,
             ))
         };
-        if let Some((end, cidr)) = with(0).or_else(|| with(1)) {
+        if let Some((end, cidr)) = match_end(0).or_else(|| match_end(1)) {
             found[end].push(Holder {
                 netns,
                 name,
                 cidr,
-                all,
+                all_cidrs,
                 is_port_up,
             });
         }
@@ -83,16 +93,19 @@ impl Holder {
                 },
             ))
         };
-        let (link, way, next_hop) = run_in(&self.netns, read)
+
+        let (link, egress_index, next_hop) = run_in(&self.netns, read)
             .map_err(io::Error::other)?
             .map_err(io::Error::other)?;
-        let route = match way {
-            _ if self.all.iter().any(|cidr| cidr.address() == other) => Route::Own,
+
+        let route = match egress_index {
+            _ if self.all_cidrs.iter().any(|cidr| cidr.address() == other) => Route::Own,
             None => Route::Missing,
             Some(index) if index != link.index => Route::Elsewhere,
             Some(_) if self.cidr.contains(other) => Route::Direct,
             Some(_) => Route::Routed,
         };
+
         let interface = Interface {
             name: link.name,
             mac: link.mac.map(|mac| mac.to_string()).unwrap_or_default(),
@@ -113,7 +126,7 @@ pub(super) fn locate(bridge: &str, addresses: [IpAddr; 2]) -> io::Result<[Vec<In
     let describe = |end: usize| {
         found[end]
             .iter()
-            .filter_map(|it| Some(it.describe(addresses[1 - end]).ok()?.1))
+            .filter_map(|holder| Some(holder.describe(addresses[1 - end]).ok()?.1))
             .collect()
     };
     Ok([describe(0), describe(1)])
@@ -160,19 +173,21 @@ impl Recording {
         let links = cached_links().unwrap_or_default().into_iter();
         let tunnels = links.filter(|link| matches!(link.kind, LinkKind::Tun | LinkKind::Vxlan));
         let tunnels: BTreeSet<u32> = tunnels.map(|link| link.index).collect();
+
         let (container, index) = &self.container;
         let inside = container
             .collect()
             .into_iter()
-            .filter(|it| it.interface == *index);
+            .filter(|seen| seen.interface == *index);
         let outside = self
             .host
             .iter()
             .flat_map(Recorder::collect)
-            .filter(|it| tunnels.contains(&it.interface));
+            .filter(|seen| tunnels.contains(&seen.interface));
         let all = inside
-            .map(|it| (Place::Container, it))
-            .chain(outside.map(|it| (Place::Tunnels, it)));
+            .map(|seen| (Place::Container, seen))
+            .chain(outside.map(|seen| (Place::Tunnels, seen)));
+
         let sightings = all.map(|(place, seen)| Sighting {
             place,
             packet: match seen.probe {
@@ -200,9 +215,11 @@ pub(super) fn probe(bridge: &str, flow: Flow) -> io::Result<Probed> {
     if interface.route != Route::Direct {
         return Err(io::ErrorKind::NetworkUnreachable.into());
     }
+
     let recording = Recording::open(holder, index, flow)?;
     let replies = run_in(&holder.netns, || send(flow, interface.mtu_bytes as usize))
         .map_err(io::Error::other)??;
+
     let answered = [
         (Packet::Echo, replies.echo),
         (Packet::Large, replies.large_echo),
@@ -228,9 +245,10 @@ fn send(flow: Flow, mtu_bytes: usize) -> io::Result<Replies> {
         {
             prober.probe_port(port.number, port.is_udp)?;
         }
-        let end = clock::now() + ROUND_TIME;
-        while clock::now() < end {
-            std::thread::sleep(LOOK_PAUSE);
+
+        let deadline = clock::now() + ROUND_TIME;
+        while clock::now() < deadline {
+            std::thread::sleep(POLL_INTERVAL);
             let replies = prober.replies();
             if replies.echo
                 && replies.large_echo

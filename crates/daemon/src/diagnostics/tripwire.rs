@@ -28,6 +28,9 @@ const ODDS: f32 = 100_000.0;
 const LEAKS_MAX: usize = 4096;
 /// The wildcard port, for packets to a neighbour's address but not its sleeve port, such as VXLAN and ESP.
 const ANY_PORT: u16 = 0;
+/// The two series of rounds, as indexes into a neighbour's evidence.
+const FLOOD: usize = 0;
+const UNICAST: usize = 1;
 
 /// A peer to which frames are sent directly.
 #[derive(Debug, Clone, Copy)]
@@ -50,7 +53,7 @@ pub(crate) struct Tripwire {
     us: MacAddr,
     /// Each neighbour with its evidence for floods and for unicast.
     neighbours: Vec<(Neighbour, [Evidence; 2])>,
-    /// Whether the last frames were a flood (0) or unicast (1), and the index of their length.
+    /// The series of the last frames (`FLOOD` or `UNICAST`), and the index of their length.
     last: Option<(usize, u8)>,
     /// The lengths of the packets sent to each destination of a neighbour since the last frames.
     lengths: BTreeMap<SocketAddr, BTreeSet<u16>>,
@@ -73,13 +76,18 @@ impl Tripwire {
     /// Creates a tripwire whose frames come from the MAC address `us` and are filled with the secret `mark`.
     pub(crate) fn new(mark: [u8; 16], us: MacAddr, neighbours: &[Neighbour]) -> Self {
         let mut lengths = BTreeMap::new();
-        for place in neighbours.iter().flat_map(Neighbour::places) {
-            lengths.insert(place, BTreeSet::new());
+        for destination in neighbours.iter().flat_map(Neighbour::destinations) {
+            lengths.insert(destination, BTreeSet::new());
         }
+
         let open = || Evidence::Open(vec![1.0; usize::from(OVERHEAD_MAX_BYTES) + 1]);
         let needed = |is_sent| if is_sent { open() } else { Evidence::Enough };
-        let with_evidence =
-            |of: &Neighbour| (*of, [of.gets_floods, of.machine.is_some()].map(needed));
+        let with_evidence = |neighbour: &Neighbour| {
+            (
+                *neighbour,
+                [neighbour.gets_floods, neighbour.machine.is_some()].map(needed),
+            )
+        };
         Self {
             mark,
             us,
@@ -93,22 +101,29 @@ impl Tripwire {
     /// Scores the last round, and builds the next frames from a random byte: at most one for each neighbour, since two
     /// would share a packet. Returns `None` once every neighbour has a verdict.
     pub(crate) fn next_frames(&mut self, draw: u8) -> Option<Vec<Vec<u8>>> {
-        let (mut series, length) = (0, draw % LENGTHS);
+        let mut series = FLOOD;
+        let length = draw % LENGTHS;
         if let Some((last, drawn)) = self.last {
             for (neighbour, evidence) in &mut self.neighbours {
-                let seen = neighbour.places().filter_map(|to| self.lengths.get(&to));
+                let seen = neighbour
+                    .destinations()
+                    .filter_map(|to| self.lengths.get(&to));
                 evidence[last].weigh(drawn, &seen.collect::<Vec<_>>());
             }
             self.lengths.values_mut().for_each(BTreeSet::clear);
-            series = [1 - last, last]
+            let other = if last == FLOOD { UNICAST } else { FLOOD };
+            series = [other, last]
                 .into_iter()
                 .find(|series| self.lacking(*series).next().is_some())?;
         }
+
         self.last = Some((series, length));
-        if series == 0 {
+        if series == FLOOD {
             return Some(vec![self.frame(MacAddr::BROADCAST, length)]);
         }
-        let machines = self.lacking(series).filter_map(|of| of.machine);
+        let machines = self
+            .lacking(series)
+            .filter_map(|neighbour| neighbour.machine);
         Some(machines.map(|to| self.frame(to, length)).collect())
     }
 
@@ -117,11 +132,12 @@ impl Tripwire {
         let Some(to) = destination(packet) else {
             return;
         };
-        let place = [to, SocketAddr::new(to.ip(), ANY_PORT)]
+        let destination = [to, SocketAddr::new(to.ip(), ANY_PORT)]
             .into_iter()
-            .find(|place| self.lengths.contains_key(place));
-        let lengths = place.and_then(|place| self.lengths.get_mut(&place));
-        if has(packet, &self.mark) {
+            .find(|destination| self.lengths.contains_key(destination));
+        let lengths = destination.and_then(|destination| self.lengths.get_mut(&destination));
+
+        if contains_mark(packet, &self.mark) {
             if lengths.is_some() || self.leaks.len() < LEAKS_MAX {
                 self.leaks.insert(to.ip(), interface);
             }
@@ -132,17 +148,19 @@ impl Tripwire {
 
     /// Returns whether these bytes contain the mark.
     pub(crate) fn is_marked(&self, bytes: &[u8]) -> bool {
-        has(bytes, &self.mark)
+        contains_mark(bytes, &self.mark)
     }
 
     /// Returns the current verdict on each neighbour, in their order.
     pub(crate) fn verdicts(&self) -> impl Iterator<Item = Verdict> {
-        self.neighbours.iter().map(|(of, evidence)| match evidence {
-            _ if self.has_leaked(of) => Verdict::Clear,
-            _ if !of.gets_floods && of.machine.is_none() => Verdict::Unseen,
-            [Evidence::Enough, Evidence::Enough] => Verdict::Sealed,
-            _ => Verdict::Unseen,
-        })
+        self.neighbours
+            .iter()
+            .map(|(neighbour, evidence)| match evidence {
+                _ if self.has_leaked(neighbour) => Verdict::Clear,
+                _ if !neighbour.gets_floods && neighbour.machine.is_none() => Verdict::Unseen,
+                [Evidence::Enough, Evidence::Enough] => Verdict::Sealed,
+                _ => Verdict::Unseen,
+            })
     }
 
     /// Returns the addresses to which the mark was sent in clear, each with the outgoing interface.
@@ -150,16 +168,20 @@ impl Tripwire {
         &self.leaks
     }
 
-    fn has_leaked(&self, of: &Neighbour) -> bool {
-        of.places().any(|to| self.leaks.contains_key(&to.ip()))
+    fn has_leaked(&self, neighbour: &Neighbour) -> bool {
+        neighbour
+            .destinations()
+            .any(|to| self.leaks.contains_key(&to.ip()))
     }
 
-    /// Returns the neighbours that need more evidence for floods (0) or unicast (1).
+    /// Returns the neighbours that need more evidence in a series (`FLOOD` or `UNICAST`).
     fn lacking(&self, series: usize) -> impl Iterator<Item = &Neighbour> {
-        self.neighbours.iter().filter_map(move |(of, evidence)| {
-            let is_open = matches!(evidence[series], Evidence::Open(_));
-            (is_open && !self.has_leaked(of)).then_some(of)
-        })
+        self.neighbours
+            .iter()
+            .filter_map(move |(neighbour, evidence)| {
+                let is_open = matches!(evidence[series], Evidence::Open(_));
+                (is_open && !self.has_leaked(neighbour)).then_some(neighbour)
+            })
     }
 
     fn frame(&self, to: MacAddr, length: u8) -> Vec<u8> {
@@ -170,7 +192,7 @@ impl Tripwire {
 }
 
 impl Neighbour {
-    fn places(&self) -> impl Iterator<Item = SocketAddr> {
+    fn destinations(&self) -> impl Iterator<Item = SocketAddr> {
         let by_kernel = SocketAddr::new(self.address, ANY_PORT);
         self.sleeve.into_iter().chain([by_kernel])
     }
@@ -185,16 +207,19 @@ impl Evidence {
         for bytes in seen.iter().copied().flatten() {
             for length in 0..LENGTHS {
                 let overhead = bytes.checked_sub(frame_bytes(length));
-                if let Some(fit) = overhead.and_then(|at| fits.get_mut(usize::from(at))) {
+                if let Some(fit) = overhead.and_then(|overhead| fits.get_mut(usize::from(overhead)))
+                {
                     *fit |= 1 << length;
                 }
             }
         }
+
         for (bet, fit) in bets.iter_mut().zip(fits).filter(|(_, fit)| *fit != 0) {
             let odds = f32::from(LENGTHS) / fit.count_ones() as f32;
             let gain = if fit >> drawn & 1 == 1 { odds } else { 0.0 };
             *bet *= 0.5 + gain / 2.0;
         }
+
         if bets.iter().any(|bet| *bet >= ODDS * bets.len() as f32) {
             *self = Self::Enough;
         }
@@ -220,7 +245,7 @@ fn destination(packet: &[u8]) -> Option<SocketAddr> {
     Some(SocketAddr::new(ip, port))
 }
 
-fn has(bytes: &[u8], mark: &[u8; 16]) -> bool {
+fn contains_mark(bytes: &[u8], mark: &[u8; 16]) -> bool {
     bytes.windows(mark.len()).any(|part| part == mark)
 }
 

@@ -31,29 +31,40 @@ const LAST_PAUSE: Duration = Duration::from_millis(200);
 /// Verifies all connections that carry frames. Blocks until it is done.
 pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Result<Verification> {
     let topology = Topology::new(&node.mesh);
-    let is_used = |of: &&ConnectionStatus| topology.hop(of.remote) == Some(of.remote);
+    let is_used =
+        |connection: &&ConnectionStatus| topology.hop(connection.remote) == Some(connection.remote);
     let used: Vec<_> = node.mesh.connections.iter().filter(is_used).collect();
+
     let neighbours = neighbours(&used, &topology, plane);
     let mut netlink = Netlink::open().map_err(io::Error::other)?;
     let bridge = netlink.require_link(bridge).map_err(io::Error::other)?;
     let us = bridge.mac.ok_or(io::ErrorKind::AddrNotAvailable)?;
+
     let mut watch = Watch {
         tripwire: Tripwire::new(random::bytes()?, us, &neighbours),
         capture: Capture::open(ETHERTYPE, PACKET_MIN_BYTES, PACKET_MAX_BYTES)?,
-        ports: BTreeSet::new(),
-        sealing: plane.wireguard_index(),
+        unencapsulated_on: BTreeSet::new(),
+        wireguard_index: plane.wireguard_index(),
     };
-    let missed_count = watch.carry_out(&FrameSender::open(bridge.index, ETHERTYPE)?)?;
+    let missed_count = watch.run(&FrameSender::open(bridge.index, ETHERTYPE)?)?;
 
-    let kinds: BTreeMap<_, _> = node.tunnels.iter().map(|it| (it.link, it.name)).collect();
+    let kinds: BTreeMap<_, _> = node
+        .tunnels
+        .iter()
+        .map(|tunnel| (tunnel.link, tunnel.name))
+        .collect();
     let judged = used.iter().zip(&neighbours).zip(watch.tripwire.verdicts());
-    let connections = judged.map(|((of, neighbour), verdict)| Connection {
-        peer: topology.named(of.remote),
+    let connections = judged.map(|((connection, neighbour), verdict)| Connection {
+        peer: topology.named(connection.remote),
         verdict,
-        kind: kinds.get(&of.link).copied().unwrap_or("none").to_owned(),
-        encrypted: of.data_encrypted,
+        kind: kinds
+            .get(&connection.link)
+            .copied()
+            .unwrap_or("none")
+            .to_owned(),
+        encrypted: connection.data_encrypted,
         unicast: neighbour.machine.is_some(),
-        on_demand: !of.is_listed,
+        on_demand: !connection.is_listed,
     });
     Ok(Verification {
         connections: connections.collect(),
@@ -73,12 +84,13 @@ fn neighbours(
         let last = behind.entry(topology.hop(peer)).or_insert((age, mac));
         *last = (age, mac).min(*last);
     }
+
     let endpoints = BTreeMap::from_iter(plane.endpoints());
-    let neighbour = |of: &&ConnectionStatus| Neighbour {
-        address: of.remote_address.ip().to_canonical(),
-        sleeve: endpoints.get(&of.link).copied().map(canonical),
-        machine: behind.get(&Some(of.remote)).map(|(_, mac)| *mac),
-        gets_floods: of.is_listed,
+    let neighbour = |connection: &&ConnectionStatus| Neighbour {
+        address: connection.remote_address.ip().to_canonical(),
+        sleeve: endpoints.get(&connection.link).copied().map(canonical),
+        machine: behind.get(&Some(connection.remote)).map(|(_, mac)| *mac),
+        gets_floods: connection.is_listed,
     };
     used.iter().map(neighbour).collect()
 }
@@ -87,32 +99,34 @@ struct Watch {
     tripwire: Tripwire,
     capture: Capture,
     /// The interfaces that sent marked frames without encapsulation.
-    ports: BTreeSet<u32>,
+    unencapsulated_on: BTreeSet<u32>,
     /// The kernel's WireGuard interface. Its packets leave encrypted, through another interface.
-    sealing: Option<u32>,
+    wireguard_index: Option<u32>,
 }
 
 impl Watch {
     /// Sends frames until the tripwire has its verdicts or time is up. Returns how many packets the capture missed.
-    fn carry_out(&mut self, sender: &FrameSender) -> io::Result<u32> {
-        let (end, mut pause) = (clock::now() + TIME_MAX, FIRST_PAUSE);
+    fn run(&mut self, sender: &FrameSender) -> io::Result<u32> {
+        let deadline = clock::now() + TIME_MAX;
+        let mut pause = FIRST_PAUSE;
         while let Some(frames) = self.tripwire.next_frames(random::bytes::<1>()?[0])
-            && clock::now() < end
+            && clock::now() < deadline
         {
             frames.iter().try_for_each(|frame| sender.send(frame))?;
-            self.look_for(pause)?;
+            self.capture_for(pause)?;
             pause += Duration::from_millis(1);
         }
-        self.look_for(LAST_PAUSE)?;
+
+        self.capture_for(LAST_PAUSE)?;
         let missed_count = self.capture.stop()?;
-        while self.look()? {}
+        while self.process_packet()? {}
         Ok(missed_count)
     }
 
-    fn look_for(&mut self, time: Duration) -> io::Result<()> {
-        let end = clock::now() + time;
-        while let Some(left) = end.checked_duration_since(clock::now()) {
-            if !self.look()? {
+    fn capture_for(&mut self, time: Duration) -> io::Result<()> {
+        let deadline = clock::now() + time;
+        while let Some(left) = deadline.checked_duration_since(clock::now()) {
+            if !self.process_packet()? {
                 self.capture.wait(left)?;
             }
         }
@@ -120,17 +134,18 @@ impl Watch {
     }
 
     /// Processes the next captured packet. Returns false if there was none.
-    fn look(&mut self) -> io::Result<bool> {
+    fn process_packet(&mut self) -> io::Result<bool> {
         let Some(seen) = self.capture.receive()? else {
             return Ok(false);
         };
-        if Some(seen.interface) == self.sealing {
+
+        if Some(seen.interface) == self.wireguard_index {
             return Ok(true);
         }
         if seen.ethertype != ETHERTYPE {
             self.tripwire.handle_packet(seen.payload, seen.interface);
         } else if self.tripwire.is_marked(seen.payload) {
-            self.ports.insert(seen.interface);
+            self.unencapsulated_on.insert(seen.interface);
         }
         Ok(true)
     }
@@ -149,9 +164,10 @@ impl Watch {
             use LinkKind::{Bridge, Tun, Veth, Vxlan};
             matches!(kind, Bridge | Veth | Tun | Vxlan)
         };
-        let cards = links.iter().filter(|link| !is_inner(&link.kind));
-        let cards = cards.filter(|link| self.ports.contains(&link.index));
-        let as_frames = cards.map(|link| Leak {
+
+        let external = links.iter().filter(|link| !is_inner(&link.kind));
+        let external = external.filter(|link| self.unencapsulated_on.contains(&link.index));
+        let as_frames = external.map(|link| Leak {
             address: None,
             interface: link.name.clone(),
         });

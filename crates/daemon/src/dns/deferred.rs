@@ -52,6 +52,7 @@ impl<R> Deferred<R> {
         if query.deadline <= now || self.queries.len() >= QUERIES_MAX {
             return Some(query);
         }
+
         self.queries.push_back(query);
         self.retry_at.get_or_insert(now + RETRY_INTERVAL);
         None

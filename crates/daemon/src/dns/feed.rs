@@ -16,10 +16,10 @@ use tokio::sync::oneshot;
 
 /// A message other than a name change.
 #[derive(Debug)]
-pub(super) enum News {
+pub(super) enum ServerCommand {
     /// This host's own names have been registered.
     Started,
-    /// Read the names that this client asks for in this scope.
+    /// Resolve this client's unqualified names in this scope.
     Scope(IpAddr, Scope),
     /// Start listening on this socket.
     Listen(ServerSocket),
@@ -28,7 +28,7 @@ pub(super) enum News {
     /// Use these upstream resolvers.
     Servers(Vec<SocketAddr>),
     /// A query arrived over TCP.
-    Question {
+    Query {
         /// The client's address.
         from: IpAddr,
         /// The DNS query.
@@ -47,66 +47,72 @@ pub(super) enum News {
 #[derive(Debug, Default)]
 struct Waiting {
     changes: VecDeque<ZoneChange>,
-    news: Vec<News>,
+    commands: Vec<ServerCommand>,
 }
 
 /// A message queue with an eventfd that wakes the server thread.
 #[derive(Debug)]
 pub(super) struct Feed {
     waiting: Mutex<Waiting>,
-    has_news: AtomicBool,
-    bell: OwnedFd,
+    has_messages: AtomicBool,
+    wakeup: OwnedFd,
 }
 
 impl Feed {
     pub(super) fn new() -> io::Result<Self> {
-        let bell = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
+        let wakeup = eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?;
         Ok(Self {
             waiting: Mutex::default(),
-            has_news: AtomicBool::new(false),
-            bell,
+            has_messages: AtomicBool::new(false),
+            wakeup,
         })
     }
 
     /// Queues name changes. The server thread applies them ahead of its next batch of queries, a limited number at a time.
-    pub(super) fn tell(&self, changes: Vec<ZoneChange>) {
+    pub(super) fn send_changes(&self, changes: Vec<ZoneChange>) {
         self.put(|waiting| waiting.changes.extend(changes));
     }
 
-    pub(super) fn tell_news(&self, news: News) {
-        self.put(|waiting| waiting.news.push(news));
+    pub(super) fn send(&self, command: ServerCommand) {
+        self.put(|waiting| waiting.commands.push(command));
     }
 
-    fn put(&self, put: impl FnOnce(&mut Waiting)) {
+    fn put(&self, update: impl FnOnce(&mut Waiting)) {
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        put(&mut waiting);
+        update(&mut waiting);
         drop(waiting);
-        self.has_news.store(true, Ordering::Release);
+
+        self.has_messages.store(true, Ordering::Release);
         // The write fails only if the counter is full, and then the eventfd is already readable.
-        let _ = rustix::io::write(&self.bell, &1_u64.to_ne_bytes());
+        let _ = rustix::io::write(&self.wakeup, &1_u64.to_ne_bytes());
     }
 
-    /// Takes all pending messages. `changes` and `news` must be empty. Senders hold the lock only to move memory.
-    pub(super) fn take(&self, changes: &mut VecDeque<ZoneChange>, news: &mut Vec<News>) {
-        if !self.has_news.load(Ordering::Acquire) {
+    /// Takes all pending messages. `changes` and `commands` must be empty. Senders hold the lock only to move memory.
+    pub(super) fn take(
+        &self,
+        changes: &mut VecDeque<ZoneChange>,
+        commands: &mut Vec<ServerCommand>,
+    ) {
+        if !self.has_messages.load(Ordering::Acquire) {
             return;
         }
+
         let mut waiting = self.waiting.lock().unwrap_or_else(PoisonError::into_inner);
-        self.has_news.store(false, Ordering::Release);
+        self.has_messages.store(false, Ordering::Release);
         std::mem::swap(&mut waiting.changes, changes);
-        std::mem::swap(&mut waiting.news, news);
+        std::mem::swap(&mut waiting.commands, commands);
     }
 
     /// Resets the eventfd. A subsequent `take` misses nothing, because senders signal after they have queued a message.
-    pub(super) fn hush(&self) {
+    pub(super) fn reset_wakeup(&self) {
         // An error means that the eventfd was not signalled.
-        let _ = rustix::io::read(&self.bell, &mut [0; 8]);
+        let _ = rustix::io::read(&self.wakeup, &mut [0; 8]);
     }
 }
 
 impl AsFd for Feed {
     fn as_fd(&self) -> BorrowedFd<'_> {
-        self.bell.as_fd()
+        self.wakeup.as_fd()
     }
 }
 
@@ -117,9 +123,9 @@ mod tests {
 
     use super::*;
 
-    fn rings(feed: &Feed) -> bool {
-        let mut bell = [PollFd::new(feed, PollFlags::IN)];
-        poll(&mut bell, Some(&Timespec::default())).expect("polled") == 1
+    fn is_signalled(feed: &Feed) -> bool {
+        let mut poll_fds = [PollFd::new(feed, PollFlags::IN)];
+        poll(&mut poll_fds, Some(&Timespec::default())).expect("polled") == 1
     }
 
     #[test]
@@ -134,17 +140,17 @@ mod tests {
                 origin: wire::PeerName::UNKNOWN,
             })]
         };
-        let (mut changes, mut news) = (VecDeque::new(), Vec::new());
-        feed.tell(change());
-        assert!(rings(&feed));
-        feed.hush();
-        assert!(!rings(&feed));
-        feed.tell(change());
-        feed.take(&mut changes, &mut news);
-        assert_eq!((changes.len(), rings(&feed)), (2, true));
-        feed.hush();
+        let (mut changes, mut commands) = (VecDeque::new(), Vec::new());
+        feed.send_changes(change());
+        assert!(is_signalled(&feed));
+        feed.reset_wakeup();
+        assert!(!is_signalled(&feed));
+        feed.send_changes(change());
+        feed.take(&mut changes, &mut commands);
+        assert_eq!((changes.len(), is_signalled(&feed)), (2, true));
+        feed.reset_wakeup();
         changes.clear();
-        feed.take(&mut changes, &mut news);
-        assert!(changes.is_empty() && !rings(&feed));
+        feed.take(&mut changes, &mut commands);
+        assert!(changes.is_empty() && !is_signalled(&feed));
     }
 }

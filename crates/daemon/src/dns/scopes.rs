@@ -1,4 +1,4 @@
-//! The clients whose names are those of a Compose project.
+//! Tracks which clients resolve unqualified names within a Compose project.
 
 use std::collections::HashMap;
 use std::net::IpAddr;
@@ -8,7 +8,7 @@ use names::answer::Scope;
 /// The scope of each client.
 pub(super) struct Scopes {
     in_projects: HashMap<IpAddr, Scope>,
-    of_others: Scope,
+    default_scope: Scope,
 }
 
 impl Scopes {
@@ -17,7 +17,7 @@ impl Scopes {
     pub(super) fn new(has_projects: bool) -> Self {
         Self {
             in_projects: HashMap::new(),
-            of_others: if has_projects {
+            default_scope: if has_projects {
                 Scope::Unknown
             } else {
                 Scope::Domain
@@ -26,7 +26,7 @@ impl Scopes {
     }
 
     pub(super) fn mark_complete(&mut self) {
-        self.of_others = Scope::Domain;
+        self.default_scope = Scope::Domain;
     }
 
     pub(super) fn set(&mut self, client: IpAddr, scope: Scope) {
@@ -39,6 +39,6 @@ impl Scopes {
 
     pub(super) fn get(&self, client: IpAddr) -> &Scope {
         let own = self.in_projects.get(&client.to_canonical());
-        own.unwrap_or(&self.of_others)
+        own.unwrap_or(&self.default_scope)
     }
 }

@@ -1,5 +1,5 @@
-//! The hooks for queries for outside names: network policy decides about them and learns from the responses, and the flows
-//! record them. Both run on the server's thread, and must not block.
+//! Hooks on queries for external names. Network policy filters the queries and learns addresses from the responses, and
+//! flow recording logs them. Both run on the server's thread, and must not block.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use policy::containers::Outcome;
 /// Called with whether the client may have its response.
 pub(crate) type Release = Box<dyn FnOnce(bool) + Send>;
 
-/// Decides about queries.
+/// Filters queries by network policy.
 pub(crate) trait Screen: Send + Sync {
     /// Returns what the client's rules do with a query. A blocked one gets NXDOMAIN.
     fn judge(&self, client: IpAddr, name: Option<&str>) -> Outcome;
@@ -22,7 +22,7 @@ pub(crate) trait Screen: Send + Sync {
     fn learn(&self, client: IpAddr, resolved: Resolved, release: Release);
 }
 
-/// Hears of each query that is blocked or gets records.
+/// Is notified of each query that is blocked or gets records.
 pub(crate) trait LookupObserver: Send + Sync {
     fn note_lookup(&self, client: IpAddr, name: &str, addresses: &[IpAddr], outcome: Outcome);
 }
@@ -42,7 +42,10 @@ impl Hooks {
         let name = queried_name(query);
         let is_blocked = screen.judge(client, name.as_deref()) == Outcome::Blocked;
 
-        if is_blocked && let Some((observer, name)) = self.observer.as_ref().zip(name) {
+        if is_blocked
+            && let Some(observer) = &self.observer
+            && let Some(name) = name
+        {
             observer.note_lookup(client, &name, &[], Outcome::Blocked);
         }
         is_blocked
@@ -66,6 +69,7 @@ impl Hooks {
             });
             observer.note_lookup(client, &resolved.name, &resolved.addresses, outcome);
         }
+
         let must_learn = |screen: &&dyn Screen| {
             !resolved.addresses.is_empty() && screen.must_learn(client, &resolved.name)
         };

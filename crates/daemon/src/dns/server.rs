@@ -24,33 +24,33 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 use tokio::sync::{mpsc, oneshot};
 
 use super::deferred::{Deferred, DeferredQuery};
-use super::feed::{Feed, News};
+use super::feed::{Feed, ServerCommand};
 use super::scopes::Scopes;
 use super::screen::Hooks;
 use super::streams::Exchange;
-use super::{Dns, Shared, Tally, change_shown};
+use super::{Dns, QueryCounters, Shared, update_published};
 use crate::base::clock;
 use crate::base::task::Tasks;
 
 /// The maximum number of queries received in one system call.
-const BATCH: usize = 64;
+const QUERY_BATCH: usize = 64;
 /// The maximum size of a UDP query, in bytes. It is several times the longest name.
-const QUESTION_BYTES_MAX: usize = 1280;
+const QUERY_BYTES_MAX: usize = 1280;
 /// The maximum number of upstream responses received in one system call. Each buffer fits the largest datagram, but
 /// uses memory only for the bytes received.
-const ANSWERS: usize = 32;
+const RESPONSE_BATCH: usize = 32;
 /// The maximum number of name changes applied per iteration. They take about a millisecond, so that a peer with 100,000
 /// names does not delay queries.
 const CHANGES_PER_TURN: usize = 1000;
 /// The maximum number of epoll events per iteration.
-const EVENTS: usize = 128;
+const EVENTS_MAX: usize = 128;
 
 /// The configuration of the server thread.
 pub(super) struct Config {
     pub(super) zone: Zone,
     pub(super) responder: Responder,
     pub(super) scopes: Scopes,
-    pub(super) patience: Duration,
+    pub(super) upstream_timeout: Duration,
     pub(super) hooks: Hooks,
     pub(super) seed: [u8; 32],
 }
@@ -59,74 +59,78 @@ pub(super) struct Config {
 #[derive(Clone, Debug, PartialEq)]
 enum ReplyTo {
     /// A UDP client, and the listening socket to reply from.
-    Datagram { place: u64, to: UdpPeer },
+    Datagram { listener: u64, to: UdpPeer },
     /// The TCP client that waits under this ID, and its address.
     Stream(u64, IpAddr),
 }
 
 /// A listening UDP socket.
-struct Place {
-    number: u64,
+struct UdpListener {
+    id: u64,
     socket: ServerSocket,
     outbox: SendBatch,
 }
 
 /// The source of an epoll event.
 enum Source {
-    Bell,
-    Place(u64),
-    Port(UpstreamSocketId),
+    Feed,
+    UdpListener(u64),
+    Upstream(UpstreamSocketId),
 }
 
 impl Source {
-    const fn number(&self) -> u64 {
+    /// The low bits of an epoll token hold the kind of source, and the other bits its ID.
+    const KIND_BITS: u32 = 2;
+    const KIND_MASK: u64 = (1 << Self::KIND_BITS) - 1;
+
+    const fn token(&self) -> u64 {
         match self {
-            Self::Bell => 0,
-            Self::Place(number) => *number << 2 | 1,
-            Self::Port(UpstreamSocketId(number)) => *number << 2 | 2,
+            Self::Feed => 0,
+            Self::UdpListener(id) => *id << Self::KIND_BITS | 1,
+            Self::Upstream(UpstreamSocketId(id)) => *id << Self::KIND_BITS | 2,
         }
     }
 
-    const fn of(number: u64) -> Self {
-        match number & 3 {
-            0 => Self::Bell,
-            1 => Self::Place(number >> 2),
-            _ => Self::Port(UpstreamSocketId(number >> 2)),
+    const fn from_token(token: u64) -> Self {
+        match token & Self::KIND_MASK {
+            0 => Self::Feed,
+            1 => Self::UdpListener(token >> Self::KIND_BITS),
+            _ => Self::Upstream(UpstreamSocketId(token >> Self::KIND_BITS)),
         }
     }
 }
 
 struct Server {
     zone: Zone,
-    answerer: Responder,
+    responder: Responder,
     scopes: Scopes,
     deferred: Deferred<ReplyTo>,
     upstream: DnsForwarder<ReplyTo>,
     feed: Arc<Feed>,
     changes: VecDeque<ZoneChange>,
-    news: Vec<News>,
+    commands: Vec<ServerCommand>,
     exchanges: mpsc::Sender<Exchange>,
-    shown: Shared,
-    tally: Arc<Tally>,
+    published: Shared,
+    counters: Arc<QueryCounters>,
     poll: OwnedFd,
-    places: Vec<Place>,
-    places_made: u64,
-    ports: HashMap<UpstreamSocketId, OwnedFd>,
+    listeners: Vec<UdpListener>,
+    last_listener_id: u64,
+    upstream_sockets: HashMap<UpstreamSocketId, OwnedFd>,
     /// The TCP clients that wait for an upstream response.
     streams: HashMap<u64, oneshot::Sender<Vec<u8>>>,
-    streams_seen: u64,
+    last_stream_id: u64,
     hooks: Hooks,
     /// The responses that wait for network policy, which limits their number.
     held: HashMap<u64, (ReplyTo, Vec<u8>)>,
-    held_seen: u64,
+    last_held_id: u64,
     inbox: RecvBatch,
     /// The queries of the current batch to forward: the index of each, and its client's response size limit.
     forwarded: Vec<(usize, usize)>,
     /// The receive buffers for upstream responses.
-    heard: RecvBatch,
-    /// The upstream queries to send as one batch, from the port `asked_from`.
-    questions: SendBatch,
-    asked_from: Option<UpstreamSocketId>,
+    upstream_inbox: RecvBatch,
+    /// The upstream queries to send as one batch, from the port `upstream_outbox_port`.
+    upstream_outbox: SendBatch,
+    upstream_outbox_port: Option<UpstreamSocketId>,
     /// The dead upstream resolvers, as last published.
     dead: Vec<SocketAddr>,
 }
@@ -138,46 +142,49 @@ pub(super) fn start(
     exchanges: mpsc::Sender<Exchange>,
     tasks: &Tasks,
 ) -> io::Result<()> {
-    let (feed, tally) = (Arc::clone(&dns.feed), Arc::clone(&dns.tally));
-    let shown = Arc::clone(&dns.shown);
+    let feed = Arc::clone(&dns.feed);
+    let counters = Arc::clone(&dns.counters);
+    let published = Arc::clone(&dns.published);
+
     let poll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-    let bell = epoll::EventData::new_u64(Source::Bell.number());
-    epoll::add(&poll, &*feed, bell, epoll::EventFlags::IN)?;
+    let feed_token = epoll::EventData::new_u64(Source::Feed.token());
+    epoll::add(&poll, &*feed, feed_token, epoll::EventFlags::IN)?;
+
     tasks.thread("dns", move || {
         let Config {
             zone,
             responder,
             scopes,
-            patience,
+            upstream_timeout,
             hooks,
             seed,
         } = config;
         let server = Server {
             zone,
-            answerer: responder,
+            responder,
             scopes,
             deferred: Deferred::new(),
-            upstream: DnsForwarder::new(patience, seed),
+            upstream: DnsForwarder::new(upstream_timeout, seed),
             feed,
             changes: VecDeque::new(),
-            news: Vec::new(),
+            commands: Vec::new(),
             exchanges,
-            shown,
-            tally,
+            published,
+            counters,
             poll,
-            places: Vec::new(),
-            places_made: 0,
-            ports: HashMap::new(),
+            listeners: Vec::new(),
+            last_listener_id: 0,
+            upstream_sockets: HashMap::new(),
             streams: HashMap::new(),
-            streams_seen: 0,
+            last_stream_id: 0,
             hooks,
             held: HashMap::new(),
-            held_seen: 0,
-            inbox: RecvBatch::new(BATCH, QUESTION_BYTES_MAX),
+            last_held_id: 0,
+            inbox: RecvBatch::new(QUERY_BATCH, QUERY_BYTES_MAX),
             forwarded: Vec::new(),
-            heard: RecvBatch::new(ANSWERS, usize::from(u16::MAX)),
-            questions: SendBatch::default(),
-            asked_from: None,
+            upstream_inbox: RecvBatch::new(RESPONSE_BATCH, usize::from(u16::MAX)),
+            upstream_outbox: SendBatch::default(),
+            upstream_outbox_port: None,
             dead: Vec::new(),
         };
         server.run();
@@ -186,46 +193,51 @@ pub(super) fn start(
 
 impl Server {
     fn run(mut self) {
-        let mut events: Vec<epoll::Event> = Vec::with_capacity(EVENTS);
+        let mut events: Vec<epoll::Event> = Vec::with_capacity(EVENTS_MAX);
         loop {
             events.clear();
-            let wait = self.wait();
+            let timeout = self.epoll_timeout();
             let spare = rustix::buffer::spare_capacity(&mut events);
-            match epoll::wait(&self.poll, spare, wait.as_ref()) {
+            match epoll::wait(&self.poll, spare, timeout.as_ref()) {
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => panic!("waiting for questions: {error}"),
             }
+
             let now = clock::now();
-            let is_bell = |event: &epoll::Event| event.data.u64() == Source::Bell.number();
-            if events.iter().any(is_bell) {
+            let is_feed = |event: &epoll::Event| event.data.u64() == Source::Feed.token();
+            if events.iter().any(is_feed) {
                 // Reset the eventfd before draining the feed, so that a later message signals it again.
-                self.feed.hush();
+                self.feed.reset_wakeup();
             }
-            self.take_news(now);
+            self.handle_commands(now);
+
             for event in &events {
-                match Source::of(event.data.u64()) {
-                    Source::Bell => {}
-                    Source::Place(number) => self.serve(number, now),
-                    Source::Port(port) => self.hear(port, now),
+                match Source::from_token(event.data.u64()) {
+                    Source::Feed => {}
+                    Source::UdpListener(id) => self.serve(id, now),
+                    Source::Upstream(port) => self.receive_responses(port, now),
                 }
             }
+
             for query in self.deferred.take_due(now) {
                 self.answer(query, now);
             }
             self.upstream.handle_timeout(now);
             self.upstream.probe_outages(now);
-            self.carry_out(now);
-            self.show_dead();
+            self.drive_forwarder(now);
+
+            self.publish_dead();
             let waiting = self.upstream.waiting() as u64;
-            self.tally.waiting.store(waiting, Ordering::Relaxed);
+            self.counters.waiting.store(waiting, Ordering::Relaxed);
         }
     }
 
     /// Returns the epoll timeout, or `None` to wait indefinitely.
-    fn wait(&self) -> Option<Timespec> {
+    fn epoll_timeout(&self) -> Option<Timespec> {
         if !self.changes.is_empty() {
             return Some(Timespec::default());
         }
+
         let timers = [
             self.upstream.poll_timeout(),
             self.upstream.next_outage_probe(),
@@ -238,50 +250,50 @@ impl Server {
         wait.try_into().ok()
     }
 
-    fn take_news(&mut self, now: Instant) {
+    fn handle_commands(&mut self, now: Instant) {
         if self.changes.is_empty() {
-            self.feed.take(&mut self.changes, &mut self.news);
+            self.feed.take(&mut self.changes, &mut self.commands);
         }
+
         let count = self.changes.len().min(CHANGES_PER_TURN);
         for change in self.changes.drain(..count) {
             self.zone.apply(change);
         }
-        for news in std::mem::take(&mut self.news) {
-            match news {
-                News::Started => {
+
+        for command in std::mem::take(&mut self.commands) {
+            match command {
+                ServerCommand::Started => {
                     self.apply_all_changes();
                     self.zone.set_starting(false);
                     self.scopes.mark_complete();
                 }
-                News::Scope(client, scope) => self.scopes.set(client, scope),
-                News::Listen(socket) => self.listen(socket),
-                News::Close(address) => {
-                    let is_there = |place: &Place| place.socket.local_address() == address;
-                    self.places.retain(|place| !is_there(place));
+                ServerCommand::Scope(client, scope) => self.scopes.set(client, scope),
+                ServerCommand::Listen(socket) => self.listen(socket),
+                ServerCommand::Close(address) => {
+                    self.listeners
+                        .retain(|listener| listener.socket.local_address() != address);
                 }
-                News::Servers(servers) => {
+                ServerCommand::Servers(servers) => {
                     self.upstream.set_servers(&servers, now);
-                    self.show_upstream();
+                    self.publish_upstream();
                 }
-                News::Question {
+                ServerCommand::Query {
                     from,
                     message,
                     reply,
                 } => self.answer_stream(from, &message, reply, now),
-                News::Exchanged(exchange, answer) => {
-                    let answer = answer.as_deref();
-                    self.upstream.handle_tcp_response(exchange, answer, now);
+                ServerCommand::Exchanged(exchange, response) => {
+                    let response = response.as_deref();
+                    self.upstream.handle_tcp_response(exchange, response, now);
                 }
-                News::Released(number, may_pass) => {
-                    if let Some((to, response)) = self.held.remove(&number) {
-                        self.reply(
-                            to,
-                            if may_pass {
-                                response
-                            } else {
-                                server_failure(&response)
-                            },
-                        );
+                ServerCommand::Released(id, may_pass) => {
+                    if let Some((to, response)) = self.held.remove(&id) {
+                        let response = if may_pass {
+                            response
+                        } else {
+                            server_failure(&response)
+                        };
+                        self.reply(to, response);
                     }
                 }
             }
@@ -297,84 +309,91 @@ impl Server {
     fn listen(&mut self, socket: ServerSocket) {
         // The socket may hold queries that the previous daemon would have answered.
         self.apply_all_changes();
-        self.places_made += 1;
-        let number = self.places_made;
-        let source = epoll::EventData::new_u64(Source::Place(number).number());
+
+        self.last_listener_id += 1;
+        let id = self.last_listener_id;
+        let source = epoll::EventData::new_u64(Source::UdpListener(id).token());
         if let Err(error) = epoll::add(&self.poll, &socket, source, epoll::EventFlags::IN) {
             return tracing::error!(%error, "cannot serve DNS over UDP");
         }
-        self.places.push(Place {
-            number,
+
+        self.listeners.push(UdpListener {
+            id,
             socket,
             outbox: SendBatch::default(),
         });
     }
 
     /// Answers a batch of queries from one listening socket.
-    fn serve(&mut self, number: u64, now: Instant) {
+    fn serve(&mut self, id: u64, now: Instant) {
         let Self {
-            places,
+            listeners,
             inbox,
-            answerer,
+            responder,
             scopes,
             deferred,
             zone,
             forwarded,
             upstream,
-            tally,
+            counters,
             hooks,
             ..
         } = self;
-        let Some(place) = places.iter_mut().find(|place| place.number == number) else {
+        let Some(listener) = listeners.iter_mut().find(|listener| listener.id == id) else {
             return;
         };
-        let count = inbox.receive(&place.socket).unwrap_or_else(|error| {
+
+        let count = inbox.receive(&listener.socket).unwrap_or_else(|error| {
             // An error caused by an earlier response is reported here. No queries are lost.
             tracing::debug!(%error, "questions not received");
             0
         });
-        for at in 0..count {
-            let Some((from, message)) = inbox.get(at) else {
+
+        for index in 0..count {
+            let Some((from, message)) = inbox.get(index) else {
                 continue;
             };
             let scope = scopes.get(from.address.ip());
-            match answerer.answer_in(scope, zone, message, Transport::Datagram) {
-                QueryAction::Reply(reply) => place.outbox.push(from, reply),
+            match responder.answer_in(scope, zone, message, Transport::Datagram) {
+                QueryAction::Reply(reply) => listener.outbox.push(from, reply),
                 QueryAction::Forward { .. } if hooks.refuses(from.address.ip(), message) => {
-                    place.outbox.push(from, &no_such_name(message));
+                    listener.outbox.push(from, &no_such_name(message));
                 }
-                QueryAction::Forward { limit } => forwarded.push((at, limit)),
+                QueryAction::Forward { limit } => forwarded.push((index, limit)),
                 QueryAction::Wait => {
                     let reply_to = ReplyTo::Datagram {
-                        place: number,
+                        listener: id,
                         to: from,
                     };
-                    if deferred
-                        .push(DeferredQuery::new(reply_to, message, now), now)
-                        .is_some()
-                    {
-                        place.outbox.push(from, answerer.give_up(message));
+                    let query = DeferredQuery::new(reply_to, message, now);
+                    let rejected = deferred.push(query, now);
+                    if rejected.is_some() {
+                        listener.outbox.push(from, responder.give_up(message));
                     }
                 }
                 QueryAction::Ignore => {}
             }
         }
-        place.send();
-        let passed_on = forwarded.len() as u64;
-        let answered = count as u64 - passed_on;
-        tally.answered.fetch_add(answered, Ordering::Relaxed);
-        tally.forwarded.fetch_add(passed_on, Ordering::Relaxed);
-        for (at, limit) in forwarded.drain(..) {
-            let Some((to, message)) = inbox.get(at) else {
+        listener.send();
+
+        let forwarded_count = forwarded.len() as u64;
+        let answered = count as u64 - forwarded_count;
+        counters.answered.fetch_add(answered, Ordering::Relaxed);
+        counters
+            .forwarded
+            .fetch_add(forwarded_count, Ordering::Relaxed);
+
+        for (index, limit) in forwarded.drain(..) {
+            let Some((to, message)) = inbox.get(index) else {
                 continue;
             };
-            let asker = DnsClient {
+            let client = DnsClient {
                 address: to.address.ip(),
                 transport: Transport::Datagram,
                 limit,
-                reply_to: ReplyTo::Datagram { place: number, to },
+                reply_to: ReplyTo::Datagram { listener: id, to },
             };
-            upstream.handle_query(asker, message, now);
+            upstream.handle_query(client, message, now);
         }
     }
 
@@ -385,9 +404,9 @@ impl Server {
         reply: oneshot::Sender<Vec<u8>>,
         now: Instant,
     ) {
-        self.streams_seen += 1;
-        self.streams.insert(self.streams_seen, reply);
-        let reply_to = ReplyTo::Stream(self.streams_seen, from);
+        self.last_stream_id += 1;
+        self.streams.insert(self.last_stream_id, reply);
+        let reply_to = ReplyTo::Stream(self.last_stream_id, from);
         self.answer(DeferredQuery::new(reply_to, message, now), now);
     }
 
@@ -397,11 +416,12 @@ impl Server {
             ReplyTo::Datagram { to, .. } => (to.address.ip(), Transport::Datagram),
             ReplyTo::Stream(_, address) => (*address, Transport::Stream),
         };
-        let (reply_to, message) = (query.reply_to.clone(), &query.message);
+        let reply_to = query.reply_to.clone();
+        let message = &query.message;
 
         let scope = self.scopes.get(address);
         let response = match self
-            .answerer
+            .responder
             .answer_in(scope, &self.zone, message, transport)
         {
             QueryAction::Reply(response) => response.to_vec(),
@@ -418,12 +438,12 @@ impl Server {
                 return self.upstream.handle_query(client, message, now);
             }
             QueryAction::Wait => match self.deferred.push(query, now) {
-                Some(query) => self.answerer.give_up(&query.message).to_vec(),
+                Some(query) => self.responder.give_up(&query.message).to_vec(),
                 None => return,
             },
             QueryAction::Ignore => {
-                if let ReplyTo::Stream(number, _) = reply_to {
-                    self.streams.remove(&number);
+                if let ReplyTo::Stream(id, _) = reply_to {
+                    self.streams.remove(&id);
                 }
                 return;
             }
@@ -432,36 +452,41 @@ impl Server {
     }
 
     /// Handles the responses from an upstream resolver, or the ICMP error that says it is unreachable.
-    fn hear(&mut self, port: UpstreamSocketId, now: Instant) {
-        let Some(socket) = self.ports.get(&port) else {
+    fn receive_responses(&mut self, port: UpstreamSocketId, now: Instant) {
+        let Some(socket) = self.upstream_sockets.get(&port) else {
             return;
         };
-        let first = self.heard.receive(socket);
-        let is_gone = first.is_err();
+
+        let first = self.upstream_inbox.receive(socket);
+        let has_failed = first.is_err();
         // Responses that arrived before the error are returned after it.
-        let count = first.or_else(|_| self.heard.receive(socket)).unwrap_or(0);
-        for (_, answer) in (0..count).filter_map(|at| self.heard.get(at)) {
-            self.upstream.handle_response(port, answer, now);
+        let count = first
+            .or_else(|_| self.upstream_inbox.receive(socket))
+            .unwrap_or(0);
+
+        for (_, response) in (0..count).filter_map(|index| self.upstream_inbox.get(index)) {
+            self.upstream.handle_response(port, response, now);
         }
-        if is_gone {
+        if has_failed {
             self.upstream.handle_port_failure(port, now);
         }
     }
 
     /// Performs the I/O that the forwarder requests, and sends the pending responses.
-    fn carry_out(&mut self, now: Instant) {
+    fn drive_forwarder(&mut self, now: Instant) {
         loop {
             while let Some(output) = self.upstream.poll_output() {
                 self.perform(output, now);
             }
-            if self.questions.is_empty() {
+            if self.upstream_outbox.is_empty() {
                 break;
             }
             // A failed send can produce more output.
-            self.send_questions(now);
+            self.flush_upstream(now);
         }
-        for place in &mut self.places {
-            place.send();
+
+        for listener in &mut self.listeners {
+            listener.send();
         }
     }
 
@@ -469,7 +494,7 @@ impl Server {
         match output {
             ForwarderOutput::Open { port, server } => match self.open(port, server) {
                 Ok(socket) => {
-                    self.ports.insert(port, socket);
+                    self.upstream_sockets.insert(port, socket);
                 }
                 Err(error) => {
                     tracing::debug!(%error, %server, "resolver not reached");
@@ -477,17 +502,17 @@ impl Server {
                 }
             },
             ForwarderOutput::Send { port, message } => {
-                if self.asked_from != Some(port) {
-                    self.send_questions(now);
-                    self.asked_from = Some(port);
+                if self.upstream_outbox_port != Some(port) {
+                    self.flush_upstream(now);
+                    self.upstream_outbox_port = Some(port);
                 }
-                if self.ports.contains_key(&port) {
-                    self.questions.push_connected(&message);
+                if self.upstream_sockets.contains_key(&port) {
+                    self.upstream_outbox.push_connected(&message);
                 }
             }
             ForwarderOutput::Close { port } => {
-                self.send_questions(now);
-                self.ports.remove(&port);
+                self.flush_upstream(now);
+                self.upstream_sockets.remove(&port);
             }
             ForwarderOutput::TcpExchange {
                 exchange: id,
@@ -505,23 +530,25 @@ impl Server {
             }
             ForwarderOutput::Reply { to, message } => self.relay(to, message),
             ForwarderOutput::ConditionChanged { server, condition } => {
-                notice(server, condition);
-                self.show_upstream();
+                log_health_change(server, condition);
+                self.publish_upstream();
             }
         }
     }
 
     /// Sends the batch of queries for one upstream port.
-    fn send_questions(&mut self, now: Instant) {
-        let asked_from = self
-            .asked_from
-            .take()
-            .filter(|_| !self.questions.is_empty());
-        let Some((port, socket)) = asked_from.and_then(|id| Some((id, self.ports.get(&id)?)))
-        else {
+    fn flush_upstream(&mut self, now: Instant) {
+        let Some(port) = self.upstream_outbox_port.take() else {
             return;
         };
-        match self.questions.send(socket) {
+        if self.upstream_outbox.is_empty() {
+            return;
+        }
+        let Some(socket) = self.upstream_sockets.get(&port) else {
+            return;
+        };
+
+        match self.upstream_outbox.send(socket) {
             Ok(()) => {}
             // If the send buffer is full, the queries are dropped like any datagram, and retried later.
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
@@ -537,7 +564,8 @@ impl Server {
         };
         let socket = socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC, None)?;
         connect(&socket, &server)?;
-        let source = epoll::EventData::new_u64(Source::Port(port).number());
+
+        let source = epoll::EventData::new_u64(Source::Upstream(port).token());
         epoll::add(&self.poll, &socket, source, epoll::EventFlags::IN)?;
         Ok(socket)
     }
@@ -551,23 +579,25 @@ impl Server {
         let Some((screen, resolved)) = self.hooks.inspect(client, &response) else {
             return self.reply(to, response);
         };
-        self.held_seen += 1;
-        let (feed, number) = (Arc::clone(&self.feed), self.held_seen);
-        self.held.insert(number, (to, response));
-        let release = move |may_pass| feed.tell_news(News::Released(number, may_pass));
+
+        self.last_held_id += 1;
+        let feed = Arc::clone(&self.feed);
+        let id = self.last_held_id;
+        self.held.insert(id, (to, response));
+        let release = move |may_pass| feed.send(ServerCommand::Released(id, may_pass));
         screen.learn(client, resolved, Box::new(release));
     }
 
     fn reply(&mut self, to: ReplyTo, message: Vec<u8>) {
         match to {
-            ReplyTo::Datagram { place: number, to } => {
-                let mut places = self.places.iter_mut();
-                if let Some(place) = places.find(|place| place.number == number) {
-                    place.outbox.push(to, &message);
+            ReplyTo::Datagram { listener: id, to } => {
+                let mut listeners = self.listeners.iter_mut();
+                if let Some(listener) = listeners.find(|listener| listener.id == id) {
+                    listener.outbox.push(to, &message);
                 }
             }
-            ReplyTo::Stream(number, _) => {
-                if let Some(reply) = self.streams.remove(&number) {
+            ReplyTo::Stream(id, _) => {
+                if let Some(reply) = self.streams.remove(&id) {
                     // The client may have disconnected.
                     let _ = reply.send(message);
                 }
@@ -575,20 +605,22 @@ impl Server {
         }
     }
 
-    fn show_dead(&mut self) {
+    fn publish_dead(&mut self) {
         if !self.upstream.dead_servers().eq(self.dead.iter().copied()) {
             self.dead = self.upstream.dead_servers().collect();
-            change_shown(&self.shown, |shown| shown.dead.clone_from(&self.dead));
+            update_published(&self.published, |published| {
+                published.dead.clone_from(&self.dead)
+            });
         }
     }
 
-    fn show_upstream(&self) {
+    fn publish_upstream(&self) {
         let servers = self.upstream.servers().collect();
-        change_shown(&self.shown, |shown| shown.upstream = servers);
+        update_published(&self.published, |published| published.upstream = servers);
     }
 }
 
-impl Place {
+impl UdpListener {
     fn send(&mut self) {
         if self.outbox.is_empty() {
             return;
@@ -599,7 +631,7 @@ impl Place {
     }
 }
 
-fn notice(server: SocketAddr, condition: ServerHealth) {
+fn log_health_change(server: SocketAddr, condition: ServerHealth) {
     match condition {
         ServerHealth::Responsive => {
             tracing::info!(%server, "upstream resolver is responding again")

@@ -18,7 +18,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::feed::{Feed, News};
+use super::feed::{Feed, ServerCommand};
 use crate::base::task::pass_panic_on;
 
 /// The maximum number of concurrent exchanges with upstream resolvers.
@@ -26,13 +26,13 @@ pub(super) const EXCHANGES_MAX: usize = 256;
 /// The maximum number of client connections. One address can have half of them.
 const CONNECTIONS_MAX: usize = 2400;
 /// The timeout for receiving a query, which is also the idle timeout of a connection.
-const QUESTION_TIME: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a query, in bytes. It is many times the longest name.
-const QUESTION_BYTES_MAX: usize = 4096;
+const QUERY_BYTES_MAX: usize = 4096;
 /// The timeout for writing a response to a client.
-const ANSWER_TIME: Duration = Duration::from_secs(10);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The backoff after a failed accept, for example when file descriptors run out.
-const PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// The budget for all responses that wait for their client to read, in bytes.
 static UNSENT: Semaphore = Semaphore::const_new(8 << 20);
@@ -50,7 +50,7 @@ pub(super) struct Exchange {
 
 /// A change to the set of TCP listeners.
 #[derive(Debug)]
-pub(super) enum StreamPlace {
+pub(super) enum ListenerChange {
     /// Start accepting on this listener.
     Open(std::net::TcpListener),
     /// Stop listening on this address.
@@ -60,61 +60,62 @@ pub(super) enum StreamPlace {
 /// The state of the DNS-over-TCP task.
 pub(super) struct Streams {
     feed: Arc<Feed>,
-    patience: Duration,
+    upstream_timeout: Duration,
     /// The number of connections per client address.
-    held: BTreeMap<IpAddr, usize>,
-    held_count: usize,
+    connections: BTreeMap<IpAddr, usize>,
+    connection_count: usize,
     /// The connection tasks, which return their client's address, and the exchange tasks.
     running: JoinSet<Option<IpAddr>>,
 }
 
 impl Streams {
-    /// Creates the state. `patience` is the timeout for upstream resolvers.
-    pub(super) fn new(feed: Arc<Feed>, patience: Duration) -> Self {
+    /// Creates the state. `upstream_timeout` is the timeout for upstream resolvers.
+    pub(super) fn new(feed: Arc<Feed>, upstream_timeout: Duration) -> Self {
         Self {
             feed,
-            patience,
-            held: BTreeMap::new(),
-            held_count: 0,
+            upstream_timeout,
+            connections: BTreeMap::new(),
+            connection_count: 0,
             running: JoinSet::new(),
         }
     }
 
-    /// Serves the listeners received on `places`, and runs the requested upstream exchanges.
+    /// Serves the listeners received on `listener_changes`, and runs the requested upstream exchanges.
     pub(super) async fn run(
         mut self,
-        mut places: mpsc::Receiver<StreamPlace>,
+        mut listener_changes: mpsc::Receiver<ListenerChange>,
         mut exchanges: mpsc::Receiver<Exchange>,
     ) -> Result<(), Infallible> {
         let mut listeners: Vec<TcpListener> = Vec::new();
         loop {
             tokio::select! {
-                Some(place) = places.recv() => match place {
-                    StreamPlace::Open(place) => match TcpListener::from_std(place) {
-                        Ok(place) => listeners.push(place),
+                Some(change) = listener_changes.recv() => match change {
+                    ListenerChange::Open(listener) => match TcpListener::from_std(listener) {
+                        Ok(listener) => listeners.push(listener),
                         Err(error) => tracing::error!(%error, "cannot serve DNS over TCP"),
                     },
-                    StreamPlace::Close(address) => listeners
-                        .retain(|place| place.local_addr().is_ok_and(|place| place != address)),
+                    ListenerChange::Close(address) => listeners
+                            .retain(|listener| listener.local_addr().is_ok_and(|bound| bound != address)),
                 },
                 accepted = accept(&listeners) => match accepted {
-                    Ok((stream, from)) => self.take(stream, from.ip().to_canonical()),
+                    Ok((stream, from)) => self.admit(stream, from.ip().to_canonical()),
                     Err(error) => {
                         tracing::debug!(%error, "no connection taken");
-                        tokio::time::sleep(PAUSE).await;
+                        tokio::time::sleep(ACCEPT_BACKOFF).await;
                     }
                 },
                 Some(exchange) = exchanges.recv() => {
-                    let (feed, patience) = (Arc::clone(&self.feed), self.patience);
+                    let feed = Arc::clone(&self.feed);
+                    let upstream_timeout = self.upstream_timeout;
                     self.running.spawn(async move {
                         let Exchange { id, server, message } = exchange;
-                        let answer = timeout(patience, ask(server, &message)).await;
-                        feed.tell_news(News::Exchanged(id, answer.ok().and_then(Result::ok)));
+                        let response = timeout(upstream_timeout, query_upstream(server, &message)).await;
+                        feed.send(ServerCommand::Exchanged(id, response.ok().and_then(Result::ok)));
                         None
                     });
                 }
                 Some(ended) = self.running.join_next(), if !self.running.is_empty() => match ended {
-                    Ok(address) => self.let_go(address),
+                    Ok(address) => self.release_slot(address),
                     Err(error) => pass_panic_on(Err(error)),
                 },
             }
@@ -122,31 +123,33 @@ impl Streams {
     }
 
     /// Admits a client if it has fewer connections than there are free slots.
-    fn take(&mut self, stream: TcpStream, from: IpAddr) {
-        let held = self.held.get(&from).copied().unwrap_or(0);
-        if held >= CONNECTIONS_MAX - self.held_count {
+    fn admit(&mut self, stream: TcpStream, from: IpAddr) {
+        let count = self.connections.get(&from).copied().unwrap_or(0);
+        if count >= CONNECTIONS_MAX - self.connection_count {
             return;
         }
-        self.held.insert(from, held + 1);
-        self.held_count += 1;
+
+        self.connections.insert(from, count + 1);
+        self.connection_count += 1;
         let feed = Arc::clone(&self.feed);
         self.running.spawn(async move {
-            if let Err(error) = converse(stream, from, &feed).await {
+            if let Err(error) = serve_client(stream, from, &feed).await {
                 tracing::trace!(%error, %from, "connection of a resolver ended");
             }
             Some(from)
         });
     }
 
-    fn let_go(&mut self, address: Option<IpAddr>) {
+    fn release_slot(&mut self, address: Option<IpAddr>) {
         let Some(address) = address else {
             return;
         };
-        self.held_count -= 1;
-        if let Some(held) = self.held.get_mut(&address) {
-            *held -= 1;
-            if *held == 0 {
-                self.held.remove(&address);
+
+        self.connection_count -= 1;
+        if let Some(count) = self.connections.get_mut(&address) {
+            *count -= 1;
+            if *count == 0 {
+                self.connections.remove(&address);
             }
         }
     }
@@ -155,33 +158,35 @@ impl Streams {
 /// Accepts the next connection on any of the listeners.
 async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)> {
     poll_fn(|context| {
-        let mut all = listeners.iter().map(|place| place.poll_accept(context));
-        all.find(Poll::is_ready).unwrap_or(Poll::Pending)
+        let mut polls = listeners
+            .iter()
+            .map(|listener| listener.poll_accept(context));
+        polls.find(Poll::is_ready).unwrap_or(Poll::Pending)
     })
     .await
 }
 
 /// Answers the queries of one client, one at a time.
-async fn converse(mut stream: TcpStream, from: IpAddr, feed: &Feed) -> io::Result<()> {
+async fn serve_client(mut stream: TcpStream, from: IpAddr, feed: &Feed) -> io::Result<()> {
     // With Nagle's algorithm, the second segment of a response may wait for an ACK.
     stream.set_nodelay(true)?;
     loop {
-        let message = timeout(QUESTION_TIME, read(&mut stream, QUESTION_BYTES_MAX)).await??;
-        let (reply, answer) = oneshot::channel();
-        feed.tell_news(News::Question {
+        let message = timeout(QUERY_TIMEOUT, read(&mut stream, QUERY_BYTES_MAX)).await??;
+        let (reply, response) = oneshot::channel();
+        feed.send(ServerCommand::Query {
             from,
             message,
             reply,
         });
-        let Ok(answer) = answer.await else {
+        let Ok(response) = response.await else {
             return Ok(());
         };
-        timeout(ANSWER_TIME, respond(&mut stream, answer, &UNSENT)).await??;
+        timeout(RESPONSE_TIMEOUT, respond(&mut stream, response, &UNSENT)).await??;
     }
 }
 
 /// Sends a query to an upstream resolver and returns the response.
-async fn ask(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
+async fn query_upstream(server: SocketAddr, message: &[u8]) -> io::Result<Vec<u8>> {
     let mut stream = TcpStream::connect(server).await?;
     stream.write_all(&framed(message)?).await?;
     read(&mut stream, usize::from(u16::MAX)).await
@@ -193,6 +198,7 @@ async fn read(stream: &mut TcpStream, bytes_max: usize) -> io::Result<Vec<u8>> {
     if length > bytes_max {
         return Err(io::ErrorKind::InvalidData.into());
     }
+
     let mut message = vec![0; length];
     stream.read_exact(&mut message).await?;
     Ok(message)
@@ -207,8 +213,9 @@ async fn respond(stream: &mut TcpStream, response: Vec<u8>, budget: &Semaphore) 
     if sent == bytes.len() {
         return Ok(());
     }
+
     let size = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
-    let _share = budget
+    let _permit = budget
         .try_acquire_many(size)
         .map_err(|_| io::ErrorKind::OutOfMemory)?;
     stream.write_all(&bytes[sent..]).await

@@ -34,7 +34,7 @@ pub(crate) enum WantedError {
     /// Not a subnet.
     #[error(transparent)]
     Subnet(#[from] SubnetError),
-    /// An IPv6 address or subnet that no IPv4 one leads to.
+    /// An IPv6 address or subnet that is not derived from an IPv4 one.
     #[error(
         "invalid IPv6 address {0}: use an address in {1}, with 96 plus the prefix length of its IPv4 subnet, as /108 for /12"
     )]
@@ -45,20 +45,26 @@ impl Wanted {
     /// Parses `net:default`, `net:<cidr>`, `ip:<cidr>` or `<cidr>` (docs/protocol/cli-api.md 2). With a prefix, an IPv6
     /// address or subnet stands for the IPv4 one from which it is derived.
     pub(crate) fn parse(text: &str, prefix: Option<Ipv6Prefix>) -> Result<Self, WantedError> {
-        let in_ipv4 = |text: &str| match text.parse::<Cidr>().ok().filter(Cidr::is_ipv6).zip(prefix)
-        {
-            Some((cidr, prefix)) => prefix
-                .ipv4_cidr(cidr)
-                // The length of the prefix itself is an easy mistake, and would mean all of IPv4.
-                .filter(|it| it.prefix_len() > 0)
-                .map(|it| it.to_string())
-                .ok_or(WantedError::NotDerived(cidr, prefix)),
-            None => Ok(text.to_owned()),
+        let to_ipv4 = |text: &str| {
+            if let Ok(cidr) = text.parse::<Cidr>()
+                && cidr.is_ipv6()
+                && let Some(prefix) = prefix
+            {
+                prefix
+                    .ipv4_cidr(cidr)
+                    // The length of the prefix itself is an easy mistake, and would mean all of IPv4.
+                    .filter(|ipv4| ipv4.prefix_len() > 0)
+                    .map(|ipv4| ipv4.to_string())
+                    .ok_or(WantedError::NotDerived(cidr, prefix))
+            } else {
+                Ok(text.to_owned())
+            }
         };
+
         Ok(match text.strip_prefix("net:") {
             Some("default") => Self::In(None),
-            Some(subnet) => Self::In(Some(in_ipv4(subnet)?.parse()?)),
-            None => Self::Exactly(in_ipv4(text.strip_prefix("ip:").unwrap_or(text))?.parse()?),
+            Some(subnet) => Self::In(Some(to_ipv4(subnet)?.parse()?)),
+            None => Self::Exactly(to_ipv4(text.strip_prefix("ip:").unwrap_or(text))?.parse()?),
         })
     }
 }
@@ -183,7 +189,7 @@ impl Allocator {
             .await
     }
 
-    /// Adds to a refusal for lack of peers why they are missing, if that is known.
+    /// If the allocator refused for lack of peers, adds the reason why they are missing, where that is known.
     async fn with_reason<T>(&self, answer: Result<T, Refusal>) -> Result<T, AddressError> {
         let Err(
             refusal @ (Refusal::NoRing(NoRing::Observer | NoRing::NoMajority { .. })
@@ -192,6 +198,7 @@ impl Allocator {
         else {
             return Ok(answer?);
         };
+
         let status = self.driver.snapshot().await?.own_status(clock::now());
         Err(match failures::main_reason(&status.mesh) {
             Some(reason) => AddressError::PeersMissing(refusal, reason.into()),
@@ -201,14 +208,17 @@ impl Allocator {
 
     /// Returns the addresses of all owners, or `None` if allocation is off.
     pub(super) async fn holdings(&self) -> Result<Option<Vec<Holding>>, AddressError> {
-        let all = self.list().await?;
-        Ok(all.map(|all| all.into_iter().map(Holding::from).collect()))
+        let holdings = self.list().await?;
+        Ok(holdings.map(|holdings| holdings.into_iter().map(Holding::from).collect()))
     }
 
     /// Returns what one owner holds, if anything.
     pub(super) async fn holding(&self, id: &EndpointId) -> Result<Option<Holding>, AddressError> {
-        let (ident, mut all) = (id.to_string(), self.list().await?.into_iter().flatten());
-        Ok(all.find(|it| it.ident == ident).map(Holding::from))
+        let ident = id.to_string();
+        let mut holdings = self.list().await?.into_iter().flatten();
+        Ok(holdings
+            .find(|holding| holding.ident == ident)
+            .map(Holding::from))
     }
 
     async fn list(&self) -> Result<Option<Vec<ipam::Holding>>, AddressError> {
@@ -232,6 +242,7 @@ impl Allocator {
             Wanted::Exactly(cidr) => Some(around(cidr.address())),
             Wanted::In(subnet) => subnet,
         };
+
         // Both requests are sent before either is answered, and are answered in order.
         let lookup = Lookup {
             ident: owner.id.to_string(),
@@ -242,15 +253,17 @@ impl Allocator {
             self.obtain(owner, (wanted, order), wait, unwanted)
         );
         let cidr = cidr?;
-        let had = |held: &Ipv4Cidr| held.address() == cidr.address();
-        let had = before.unwrap_or_default().into_iter().find(had);
+
+        let is_same_address = |held: &Ipv4Cidr| held.address() == cidr.address();
+        let already_held = before.unwrap_or_default().into_iter().find(is_same_address);
         if let Wanted::Exactly(wanted) = wanted {
-            refuse_other_prefix(had, wanted)?;
+            refuse_other_prefix(already_held, wanted)?;
         }
+
         // An address keeps the prefix length it was allocated with, whatever subnet is requested now.
         Ok(Grant {
-            cidr: had.unwrap_or(cidr),
-            is_new: had.is_none(),
+            cidr: already_held.unwrap_or(cidr),
+            is_new: already_held.is_none(),
         })
     }
 
@@ -261,7 +274,8 @@ impl Allocator {
         wait: WaitPolicy,
         unwanted: impl Future<Output = ()>,
     ) -> Result<Ipv4Cidr, AddressError> {
-        let (ident, is_container) = (owner.id.to_string(), owner.is_container);
+        let ident = owner.id.to_string();
+        let is_container = owner.is_container;
         match wanted {
             Wanted::Exactly(cidr) => {
                 let claim = Claim {
@@ -300,6 +314,7 @@ impl Allocator {
         let default = [Wanted::In(None)];
         let is_default = wanted.is_empty();
         let mut cidrs = Vec::new();
+
         for wanted in if is_default { &default } else { wanted } {
             let subnet = match *wanted {
                 Wanted::Exactly(cidr) => {

@@ -1,4 +1,4 @@
-//! The hooks for a new interface, whichever runtime asked for it. Network policy accepts or refuses it, and observers hear of it.
+//! The hooks for a new interface, whichever runtime asked for it. Network policy accepts or refuses it, and observers are notified.
 
 use std::net::Ipv4Addr;
 use std::pin::Pin;
@@ -31,10 +31,10 @@ pub(crate) struct Confinement {
     pub(crate) way_out: WayOut,
 }
 
-/// Who decides whether a container has a route beyond its subnet. A rule never adds one that its runtime withholds.
+/// Who decides whether a container has a route beyond its subnet. A rule never adds a route that the runtime withholds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum WayOut {
-    /// No runtime has a say, so it gets the route if its egress rules name something there.
+    /// No runtime decides. The container gets the route if its egress rules name a destination there.
     #[default]
     ByRules,
     /// Its runtime would give it a second interface. If it has rules, this host is its gateway instead.
@@ -70,7 +70,7 @@ pub(crate) trait Admission: Send + Sync {
     }
 }
 
-/// What only the policy of containers does. An interface is named by its bridge port.
+/// The operations that only container policy supports. An interface is named by its bridge port.
 pub(crate) trait ContainerAdmission: Send + Sync {
     fn parse(&self, keys: &Keys) -> Result<Options, String>;
 
@@ -88,7 +88,7 @@ pub(crate) trait Observer: Send + Sync {
     fn read_table(&self);
 }
 
-/// Who takes part in the admission of an interface.
+/// The policy and the observers that take part in the admission of an interface.
 #[derive(Clone, Default)]
 pub(crate) struct Gate {
     pub(crate) policy: Option<Arc<dyn Admission>>,
@@ -96,30 +96,33 @@ pub(crate) struct Gate {
 }
 
 impl Gate {
-    /// Returns whether anybody takes part.
+    /// Returns whether there is a policy or an observer.
     pub(super) fn is_used(&self) -> bool {
         self.policy.is_some() || !self.observers.is_empty()
     }
 
-    /// Returns the policy of containers, if that is on.
+    /// Returns the container policy, if it is enabled.
     pub(super) fn for_containers(&self) -> Option<&dyn ContainerAdmission> {
         self.policy.as_ref()?.for_containers()
     }
 
     /// Checks the options of a container. No options are always valid.
     pub(super) fn check(&self, keys: &Keys) -> Result<Options, AddressError> {
-        match self.for_containers() {
-            _ if keys.is_empty() => Ok(Options::default()),
+        if keys.is_empty() {
+            return Ok(Options::default());
+        }
+
+        let options = match self.for_containers() {
             Some(policy) => policy.parse(keys),
             None => Err(POLICY_OFF.to_owned()),
-        }
-        .map_err(AddressError::InvalidPolicy)
+        };
+        options.map_err(AddressError::InvalidPolicy)
     }
 
-    /// Blocks.
+    /// Makes every observer read the endpoint table. May block.
     pub(super) fn tell_observers(&self) {
-        self.observers
-            .iter()
-            .for_each(|observer| observer.read_table());
+        for observer in &self.observers {
+            observer.read_table();
+        }
     }
 }

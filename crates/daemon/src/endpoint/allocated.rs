@@ -11,21 +11,24 @@ impl Endpoints {
         if !is_needed.await.unwrap_or(false) {
             return;
         }
-        let (mut changes, mut passes) = (self.subscribe(), self.steps.host.plugged());
+
+        let mut changes = self.subscribe();
+        let mut passes = self.steps.host.plugged();
         let mut published = None;
         while let Ok(Some(holdings)) = self.steps.allocator.holdings().await {
             let cidrs = holdings.into_iter().flat_map(|holding| holding.cidrs);
             let addresses = BTreeSet::from_iter(cidrs.map(|cidr| cidr.address()));
             if published.as_ref() != Some(&addresses) {
                 published = Some(addresses.clone());
-                let told = self.steps.host.call(|host| {
+                let updated = self.steps.host.call(|host| {
                     host.set_allocated(addresses);
                     Ok(())
                 });
-                if told.await.is_err() {
+                if updated.await.is_err() {
                     return;
                 }
             }
+
             // An address that was allocated without an endpoint is noticed at the reconciler's next pass.
             tokio::select! {
                 _ = changes.next_of_addresses() => changes = self.subscribe(),

@@ -27,6 +27,7 @@ pub(super) async fn keep_scanning(steps: Steps, workers: Workers) -> Result<(), 
         let mut suspects = BTreeSet::from_iter(owners.chain(steps.records.ids().await));
         let plugged = steps.host.plugged().borrow().clone();
         suspects.retain(|id| id.managed().is_some() && !plugged.contains(id));
+
         for id in suspects {
             end_if_gone(workers.clone(), id).await;
         }
@@ -34,7 +35,7 @@ pub(super) async fn keep_scanning(steps: Steps, workers: Workers) -> Result<(), 
     }
 }
 
-/// Has the worker of an endpoint delete it if its namespace has ended.
+/// Asks the worker of an endpoint to delete it if its namespace has ended.
 pub(super) async fn end_if_gone(workers: Workers, id: EndpointId) {
     // After an error the next scan tries again.
     if let Err(error) = workers.run(&id, Operation::Expire).await {
@@ -53,14 +54,17 @@ impl Steps {
     }
 
     async fn is_gone(&self, id: &EndpointId) -> Result<bool, AddressError> {
-        let (veths, own) = (self.veths.clone(), id.clone());
-        if task::run_blocking(move || veths.has_interface(&own)).await? {
+        let veths = self.veths.clone();
+        let endpoint = id.clone();
+        if task::run_blocking(move || veths.has_interface(&endpoint)).await? {
             return Ok(false);
         }
+
         let holding = self.allocator.holding(id).await?;
         if holding.is_none_or(|holding| holding.is_container) {
             return Ok(true);
         }
+
         let record = self.records.get(id).await;
         let Some(watched) = record.and_then(|record| record.namespace?.watched()) else {
             return Ok(false);

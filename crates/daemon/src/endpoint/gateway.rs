@@ -29,7 +29,12 @@ impl Steps {
         let allocated = IpFamilies::Ipv4.addresses(allocated);
         let (routing, mut warnings) = self.prepare_ipv4_routing(record, &allocated).await?;
         let routing = routing.for_addresses(record, addresses);
-        if routing.routes.iter().any(|it| it.destination.is_ipv6()) {
+
+        if routing
+            .routes
+            .iter()
+            .any(|route| route.destination.is_ipv6())
+        {
             warnings.extend(self.enable_forwarding(Family::Ipv6).await?);
         }
         Ok((routing, warnings))
@@ -46,6 +51,7 @@ impl Steps {
         else {
             return Ok((Routing::new(record, addresses, &[]), Vec::new()));
         };
+
         let exposed = self.host.call(|host| Ok(host.exposed())).await?;
         let mut routing = Routing::new(record, addresses, &exposed);
         if routing.gateway.is_none() {
@@ -59,10 +65,12 @@ impl Steps {
             };
             routing = Routing::new(record, addresses, &[exposed]);
         }
+
         let mut warnings = Vec::new();
         if !routing.routes.is_empty() {
             warnings.extend(self.enable_forwarding(Family::Ipv4).await?);
         }
+
         if let Some(dns) = &self.dns
             && let Some(gateway) = routing.gateway
         {
@@ -106,6 +114,7 @@ impl Steps {
         let Some(subnet) = subnet.ipv4().and_then(|cidr| Subnet::new(cidr).ok()) else {
             return Ok(None);
         };
+
         let owner = Owner::new(EndpointId::Bridge, false);
         let cidr = match self.allocate_gateway(&owner, subnet).await {
             Ok(cidr) => cidr,
@@ -114,6 +123,7 @@ impl Steps {
             }
             Err(error) => return Err(error),
         };
+
         let expose = move |host: &mut crate::host::Host| {
             if !host.exposed().contains(&cidr.into()) {
                 host.expose_as_gateway(cidr.into())?;
@@ -126,34 +136,43 @@ impl Steps {
         Ok(Some(cidr.into()))
     }
 
-    /// Returns an address of the host from which the whole subnet is on the link.
+    /// Returns an address of the host whose prefix covers the whole subnet.
     async fn allocate_gateway(
         &self,
         host: &Owner,
         subnet: Subnet,
     ) -> Result<Ipv4Cidr, AddressError> {
         /// Keeps concurrent requests from allocating one address each.
-        static ALONE: Mutex<()> = Mutex::const_new(());
+        static ALLOCATION_LOCK: Mutex<()> = Mutex::const_new(());
         let grant = async |owner, wanted| {
             let granted =
                 self.allocator
                     .grant(owner, (wanted, Order::Lowest), WaitPolicy::Short, pending());
             granted.await.map(|grant| grant.cidr)
         };
-        let whole = subnet.cidr(subnet.base());
-        let covers = |it: &Ipv4Cidr| {
-            it.prefix_len() <= whole.prefix_len() && Cidr::from(whole).contains(it.address().into())
+
+        let subnet_cidr = subnet.cidr(subnet.base());
+        let covers = |cidr: &Ipv4Cidr| {
+            cidr.prefix_len() <= subnet_cidr.prefix_len()
+                && Cidr::from(subnet_cidr).contains(cidr.address().into())
         };
+
         let first = grant(host, Wanted::In(Some(subnet))).await?;
         if covers(&first) {
             return Ok(first);
         }
+
         // The allocator answers with the address that the host has in a smaller subnet, so another owner has to ask.
-        let _alone = ALONE.lock().await;
+        let _guard = ALLOCATION_LOCK.lock().await;
         let held = self.allocator.holding(&host.id).await?;
-        if let Some(cidr) = held.into_iter().flat_map(|it| it.cidrs).find(covers) {
+        if let Some(cidr) = held
+            .into_iter()
+            .flat_map(|holding| holding.cidrs)
+            .find(covers)
+        {
             return Ok(cidr);
         }
+
         let finder = Owner::new(EndpointId::Container(FINDER.to_owned()), true);
         let free = grant(&finder, Wanted::In(Some(subnet))).await?;
         self.release(&finder.id, &[free]).await;

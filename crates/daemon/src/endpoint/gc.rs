@@ -45,25 +45,31 @@ impl GarbageCollector {
         let mut liveness = Liveness::default();
         liveness.handle_scan(self.plugged.borrow_and_update().clone());
         // That pass missed the interfaces that were tagged only now.
-        present.iter().for_each(|id| liveness.handle_attached(id));
+        for id in present {
+            liveness.handle_attached(id);
+        }
+
         if let Err(error) = self.prune(&liveness, runtimes).await {
             tracing::warn!(%error, "cannot release the addresses of stopped containers");
         }
+
         tasks.keep(
             "endpoint garbage collection",
             self.run(liveness, tasks.clone()),
         )
     }
 
-    /// The owners of a runtime that does not answer keep their addresses.
+    /// Releases the addresses and names of owners that have ended. The owners of a runtime that does not answer keep theirs.
     async fn prune(&self, liveness: &Liveness, runtimes: &Runtimes) -> Result<(), AddressError> {
         let running = runtimes.running(RUNTIME_TIMEOUT).await;
         let owners = self.owners().await?;
         let living = liveness.living(owners.clone(), &running);
+
         // A handover passes on the name table, with the names of owners that ended meanwhile.
         for ended in owners.difference(&living) {
             self.steps.names.remove_all(ended).await;
         }
+
         let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
         let released = holdings.into_iter().filter(|holding| {
             let is_managed = holding.id.managed().is_some();
@@ -73,6 +79,7 @@ impl GarbageCollector {
         let released = Vec::from_iter(released.map(|cidr| cidr.address()));
         let prefix = self.steps.host.families.configured.prefix();
         task::run_blocking(move || forget_connections(&released, prefix)).await;
+
         let living = living.iter().map(EndpointId::to_string).collect();
         Ok(self.steps.names.driver.ask(Running(living)).await?)
     }
@@ -86,12 +93,14 @@ impl GarbageCollector {
 
     async fn run(mut self, mut liveness: Liveness, tasks: Tasks) -> Result<(), Infallible> {
         // Scans of the host are rate-limited, but a user who removes a container may reuse its address at once.
-        let (mut exited, mut check) = (BTreeSet::new(), None);
+        let mut exited = BTreeSet::new();
+        let mut check = None;
         loop {
             if check.is_none() && !exited.is_empty() {
                 let owners = std::mem::take(&mut exited);
                 check = Some(Box::pin(task::run_blocking(|| remove_orphaned(owners))));
             }
+
             tokio::select! {
                 Some(vacated) = async { Some(check.as_mut()?.await) } => {
                     check = None;
@@ -114,7 +123,9 @@ impl GarbageCollector {
                     Some(Report::Attached(id)) => liveness.handle_attached(&id),
                     Some(Report::Event { runtime, id, event }) => {
                         liveness.handle_runtime(runtime, &id, event);
-                        exited.extend(liveness.is_ending(&id).then_some(id));
+                        if liveness.is_ending(&id) {
+                                                    exited.insert(id);
+                                                }
                     }
                     Some(Report::Running { runtime, ids }) => match self.owners().await {
                         Ok(owners) => liveness.handle_running(runtime, &ids, &owners),
@@ -127,18 +138,19 @@ impl GarbageCollector {
                     None => return wait_to_be_stopped().await,
                 },
             }
+
             while let Some((id, event)) = liveness.poll_event() {
                 if id.managed().is_some() {
                     let workers = self.workers.clone();
                     tasks.detach("expiry of an endpoint", expiry::end_if_gone(workers, id));
-                } else if self.pass_on(id, event).await.is_err() {
+                } else if self.forward_event(id, event).await.is_err() {
                     return wait_to_be_stopped().await;
                 }
             }
         }
     }
 
-    async fn pass_on(&self, id: EndpointId, event: LivenessEvent) -> Result<(), Stopped> {
+    async fn forward_event(&self, id: EndpointId, event: LivenessEvent) -> Result<(), Stopped> {
         let ident = id.to_string();
         tracing::debug!(ident, ?event, "container");
         let event = match event {
@@ -147,10 +159,12 @@ impl GarbageCollector {
             LivenessEvent::Died => ContainerEvent::Died,
             LivenessEvent::Destroyed => ContainerEvent::Destroyed,
         };
+
         if event != ContainerEvent::Started {
             self.workers.tell_death(&id);
             self.steps.table.apply(TableEvent::ReleasedAll(id.clone()));
         }
+
         let names = &self.steps.names;
         names.driver.ask(Container { ident, event }).await?;
         if event != ContainerEvent::Started {

@@ -45,7 +45,9 @@ impl GcHandle {
     /// Reports that a reservation in a Docker network has got its interface, and is therefore alive.
     pub(super) async fn pair_created(&self, id: &EndpointId) {
         self.attached(id).await;
-        let (runtime, id, event) = (DOCKER, id.clone(), LivenessEvent::Started);
+        let runtime = DOCKER;
+        let id = id.clone();
+        let event = LivenessEvent::Started;
         self.send(Report::Event { runtime, id, event }).await;
     }
 

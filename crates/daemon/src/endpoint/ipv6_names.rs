@@ -13,13 +13,12 @@ use super::steps::Steps;
 use crate::dns::Dns;
 
 impl Steps {
-    /// Tells the name table, unless it knows already. Even without a prefix it is told once, because it may have markers
+    /// Updates the name table if the addresses have changed. Even without a prefix this happens once, because it may have markers
     /// from the previous daemon.
     pub(super) async fn publish_ipv6_addresses(&self) {
-        let (prefix, mut published) = (
-            self.host.families.configured.prefix(),
-            self.published_ipv6.lock().await,
-        );
+        let prefix = self.host.families.configured.prefix();
+        let mut published = self.published_ipv6.lock().await;
+
         let has_aaaa = self.dns.as_ref().is_some_and(Dns::has_aaaa);
         let bridge_has_ipv6 = self.host.families.bridge_prefix().is_some();
         let addresses = prefix.filter(|_| has_aaaa).map(|prefix| {
@@ -30,6 +29,7 @@ impl Steps {
             prefix,
             addresses: addresses.unwrap_or_default(),
         };
+
         if published.as_ref() != Some(&request) {
             // This fails only while the daemon stops.
             let _ = self.names.driver.ask(request.clone()).await;
@@ -61,13 +61,13 @@ fn with_ipv6(
 ) -> BTreeSet<Ipv4Addr> {
     let mut all = BTreeSet::new();
     for entry in table.entries() {
-        let has = |derived| {
+        let is_configured = |derived| {
             entry.id == EndpointId::Bridge && bridge_has_ipv6 || entry.has_on_interface(derived)
         };
         let assigned = entry
             .placed(Placement::Interface)
-            .filter_map(|it| Some(it.ipv4()?.address()));
-        all.extend(assigned.filter(|it| has(prefix.address(*it).into())));
+            .filter_map(|cidr| Some(cidr.ipv4()?.address()));
+        all.extend(assigned.filter(|address| is_configured(prefix.address(*address).into())));
     }
     all
 }

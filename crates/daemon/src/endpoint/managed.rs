@@ -70,6 +70,7 @@ impl Endpoints {
                 }
             }
         }
+
         // Only the allocator would remember the endpoint.
         if !self.is_allocating().await? {
             return Err(AddressError::NotEnabled);
@@ -78,7 +79,7 @@ impl Endpoints {
             .await
     }
 
-    /// Enters addresses that Weave Net's routes have allocated in the table, if the owner has the id of a runtime's endpoint.
+    /// Records in the table the addresses that were allocated through Weave Net's API, if the owner has the id of a runtime's endpoint.
     pub(crate) async fn note_allocated(&self, id: &EndpointId) {
         if id.managed().is_some()
             && let Ok(Some(holding)) = self.steps.allocator.holding(id).await
@@ -96,6 +97,7 @@ impl Endpoints {
     /// added by [`add_addresses`](Self::add_addresses).
     pub(crate) async fn list_without_interface(&self) -> Result<Vec<Addressed>, HostError> {
         let exposed = self.steps.host.call(|host| Ok(host.addresses())).await?;
+
         let mut all = vec![(EndpointId::Bridge, exposed, None)];
         self.steps.table.read(|table| {
             all.extend(table.entries().filter_map(|entry| {
@@ -104,6 +106,7 @@ impl Endpoints {
                 is_listed.then(|| (entry.id.clone(), cidrs, entry.pod.clone()))
             }));
         });
+
         all[1..].sort_by_cached_key(|(id, ..)| id.to_string());
         all.retain(|(_, cidrs, _)| !cidrs.is_empty());
         Ok(all)
@@ -118,15 +121,16 @@ impl Endpoints {
             .workers
             .run(&id.clone().into(), Operation::Delete)
             .await?;
+
         // Weave Net's plugin allocated under the container's id, and its containers outlive a migration.
-        let of_weave = EndpointId::Container(id.container().to_owned());
+        let weave_net_id = EndpointId::Container(id.container().to_owned());
         if deleted.cidrs.is_empty()
             && id.runtime() == CNI
-            && let Some(holding) = self.steps.allocator.holding(&of_weave).await?
+            && let Some(holding) = self.steps.allocator.holding(&weave_net_id).await?
             && !holding.is_container
             && (id.interface() == "eth0" || !has_weave_port(id.container()).await)
         {
-            self.forget(&of_weave, None).await?;
+            self.forget(&weave_net_id, None).await?;
         }
         Ok(deleted)
     }
@@ -136,7 +140,7 @@ impl Endpoints {
         self.steps.table.read(|table| {
             let ids = table
                 .of_container(container)
-                .filter_map(|it| it.id.managed());
+                .filter_map(|entry| entry.id.managed());
             ids.map(ManagedId::to_string).collect()
         })
     }
@@ -147,11 +151,14 @@ impl Endpoints {
         id: &ManagedId,
         sandbox: Option<Sandbox>,
     ) -> Result<Checked, AddressError> {
-        let (ident, name) = (EndpointId::from(id.clone()), id.interface());
+        let ident = EndpointId::from(id.clone());
+        let name = id.interface();
         let holding = self.steps.allocator.holding(&ident).await?;
-        let (veths, own) = (self.steps.veths.clone(), ident.clone());
+
+        let veths = self.steps.veths.clone();
+        let owner = ident.clone();
         let (port, attachment, routes) = task::run_blocking(move || {
-            let Some(port) = veth::port_of(&own)? else {
+            let Some(port) = veth::port_of(&owner)? else {
                 return Ok::<_, HostError>((None, None, Vec::new()));
             };
             let netns = sandbox.as_ref().map(sandbox::open).transpose()?;
@@ -160,6 +167,7 @@ impl Endpoints {
             Ok((Some(port), attachment, routes.unwrap_or_default()))
         })
         .await?;
+
         let endpoint = attachment.map(Endpoint::from);
         let allocated = holding.as_ref().map_or(&[][..], |holding| &holding.cidrs);
         let families = self.families().configured;
@@ -174,29 +182,34 @@ impl Endpoints {
             }
             (None, Some(_)) => Vec::new(),
         };
+
         if let Some(port) = port.filter(|port| !port.up || port.master.is_none()) {
             problems.push(format!(
                 "host interface {} is down or not on the bridge",
                 port.name
             ));
         }
+
         let record = self.steps.records.get(&ident).await.unwrap_or_default();
         if let Some(endpoint) = &endpoint
             && record.gateway == Some(Gateway::Host)
         {
             let (_, exposed) = self.bridge().await?;
             let is_local = |ip: &IpAddr| endpoint.addresses.iter().any(|own| own.contains(*ip));
-            let used = routes
+            let local_gateway_routes = routes
                 .iter()
                 .filter(|route| route.gateway.iter().any(is_local));
             let own = IpFamilies::Ipv4.addresses(&families.allocations(&endpoint.addresses));
-            if Routing::new(&record, &own, &exposed).gateway.is_none() && used.count() > 0 {
+            if Routing::new(&record, &own, &exposed).gateway.is_none()
+                && local_gateway_routes.count() > 0
+            {
                 problems.push(
                     "the gateway is missing: this host has no address in the container's subnet"
                         .to_owned(),
                 );
             }
         }
+
         Ok(Checked {
             endpoint,
             allocated: allocated.to_vec(),
@@ -222,6 +235,7 @@ impl Endpoints {
         ids.retain(|id| (id.runtime(), id.network()) == (runtime, network) && !keep.contains(id));
         ids.sort_by_cached_key(ManagedId::to_string);
         ids.dedup();
+
         let collect = async |id: ManagedId| (self.collect(&id, !keep.is_empty()).await, id);
         let mut results = stream::iter(ids).map(collect).buffered(COLLECTED_AT_ONCE);
         let mut collected = Collected::default();
@@ -243,10 +257,12 @@ impl Endpoints {
         if id.runtime() == CNI {
             let ident = EndpointId::from(id.clone());
             self.workers.run(&ident, Operation::Expire).await?;
-            let (veths, own) = (self.steps.veths.clone(), ident.clone());
-            if task::run_blocking(move || veths.has_interface(&own)).await? {
+            let veths = self.steps.veths.clone();
+            let owner = ident.clone();
+            if task::run_blocking(move || veths.has_interface(&owner)).await? {
                 return Ok(false);
             }
+
             let Some(holding) = self.steps.allocator.holding(&ident).await? else {
                 return Ok(true);
             };
@@ -268,14 +284,19 @@ fn problems_of(
     families: IpFamilies,
 ) -> Vec<String> {
     let present = families.allocations(&endpoint.addresses);
-    let down = (!endpoint.is_up).then(|| format!("interface {name} is down"));
-    let renamed =
-        (endpoint.interface.name != name).then(|| format!("interface {name} was renamed"));
-    let lost = allocated
-        .iter()
-        .filter(|cidr| !present.contains(cidr))
-        .map(|cidr| format!("interface {name} lacks the address {cidr}"));
-    down.into_iter().chain(renamed).chain(lost).collect()
+    let mut problems = Vec::new();
+    if !endpoint.is_up {
+        problems.push(format!("interface {name} is down"));
+    }
+    if endpoint.interface.name != name {
+        problems.push(format!("interface {name} was renamed"));
+    }
+    for cidr in allocated {
+        if !present.contains(cidr) {
+            problems.push(format!("interface {name} lacks the address {cidr}"));
+        }
+    }
+    problems
 }
 
 /// Returns whether a container still has an interface of Weave Net's plugin, which a DEL of another network must not disturb.

@@ -90,14 +90,15 @@ impl Names {
         self.unnamed.set(&owner.ident, addresses, is_unnamed).await;
     }
 
-    /// Records the own names of an address in the table, and returns those that it had.
-    fn note(
+    /// Records the own names of an address in the table, and returns the previous ones.
+    fn record_own_names(
         &self,
         owner: &NameOwner,
         address: Ipv4Addr,
         names: Option<Vec<String>>,
     ) -> Option<Vec<String>> {
-        let (id, address) = (owner.endpoint.clone(), address.into());
+        let id = owner.endpoint.clone();
+        let address = address.into();
         let before = self.table.get(&id);
         self.table.apply(TableEvent::OwnNames(id, address, names));
         before?.own_names.get(&address).cloned()
@@ -114,6 +115,7 @@ impl Names {
         if !self.is_enabled {
             return None;
         }
+
         let id = &owner.ident;
         let suspend = SuspendNames {
             container: id.to_owned(),
@@ -126,9 +128,10 @@ impl Names {
                 .collect(),
         };
         self.driver.ask(suspend).await.ok()?;
+
         let mut warning = None;
         for &address in addresses {
-            let before = self.note(owner, address, Some(own.hostnames.clone()));
+            let before = self.record_own_names(owner, address, Some(own.hostnames.clone()));
             for name in &own.hostnames {
                 let is_new = before.as_ref().is_none_or(|before| !before.contains(name));
                 if (adding == Adding::All || is_new) && !self.unnamed.contains(id, address) {
@@ -143,6 +146,7 @@ impl Names {
                         .or(warning);
                 }
             }
+
             if before.as_ref() != Some(&own.hostnames) {
                 let hostnames = own
                     .hostnames
@@ -206,18 +210,19 @@ impl Names {
         addresses: &[Ipv4Addr],
         origin: Origin,
     ) -> Option<String> {
-        let is_given = origin == Origin::User;
+        let is_manual = origin == Origin::User;
         let Ok(hostname) = Hostname::parse(name) else {
             return Some(format!(
                 "{name:?} was not registered: it is not a valid domain name"
             ));
         };
+
         for &address in addresses {
             let add = AddName {
                 hostname: hostname.clone(),
                 container: id.to_owned(),
                 address,
-                is_manual: is_given,
+                is_manual,
             };
             let added = match origin {
                 Origin::Pair => self.driver.ask(add).await,
@@ -226,7 +231,7 @@ impl Names {
             match added {
                 Ok(Ok(())) => {}
                 // Nobody asked for a host name in another domain to be registered.
-                Ok(Err(AddError::OutsideDomain { .. })) if !is_given => break,
+                Ok(Err(AddError::OutsideDomain { .. })) if !is_manual => break,
                 Ok(Err(refusal)) => {
                     return Some(format!("{refusal}, so the name was not registered"));
                 }
@@ -244,7 +249,7 @@ impl Names {
             address: Some(address),
         })
         .await;
-        self.note(owner, address, None);
+        self.record_own_names(owner, address, None);
     }
 
     /// Removes all names of an endpoint.
@@ -256,9 +261,9 @@ impl Names {
         .await;
     }
 
-    async fn remove_matching(&self, which: RemoveNames) {
+    async fn remove_matching(&self, request: RemoveNames) {
         if self.is_enabled
-            && let Err(error) = self.driver.ask(which).await
+            && let Err(error) = self.driver.ask(request).await
         {
             tracing::debug!(%error, "names not removed");
         }
@@ -275,11 +280,13 @@ impl Names {
         if !self.is_enabled {
             return;
         }
+
         self.unnamed.retain(|entry| present.contains(entry));
         let names = match given_names::restore(store, present, keeps_extern) {
             Ok(names) => names,
             Err(error) => return tracing::warn!(%error, "cannot load the saved DNS names"),
         };
+
         // The requests run concurrently, so that the driver takes many in each turn.
         let mut requests = JoinSet::new();
         for name in names {

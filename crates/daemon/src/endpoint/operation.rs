@@ -43,7 +43,7 @@ pub(super) enum Operation {
     Delete,
     /// Like `Delete`, but only if the endpoint's namespace has ended.
     Expire,
-    /// Has the allocator release one address, or all, whatever the interfaces have.
+    /// Releases one address, or all, in the allocator, regardless of what is on the interfaces.
     Release(Option<Ipv4Addr>),
     /// Brings the DNS names of a running container's interface up to date.
     RefreshNames(Refresh),
@@ -70,7 +70,7 @@ impl Operation {
             | Self::Delegate(request)
             | Self::Expose { request, .. } => queue.push_allocation(id, request.addresses.len()),
             Self::Expire | Self::RefreshNames(_) | Self::SetPairUser(..) => queue.push_update(id),
-            // The garbage collector may take a reservation for dead until its pair exists, which must not cancel that.
+            // The garbage collector may consider a reservation dead until its pair exists, which must not cancel the creation.
             Self::CreatePair { .. }
             | Self::Detach(..)
             | Self::Hide(_)
@@ -118,10 +118,13 @@ impl Operation {
     /// Logs one line for a completed operation that added or removed these addresses.
     pub(super) fn log(&self, id: &EndpointId, cidrs: &[Ipv4Cidr]) {
         let addresses: Vec<String> = cidrs.iter().map(ToString::to_string).collect();
-        let (addresses, ident) = (addresses.join(","), id.to_string());
+        let addresses = addresses.join(",");
+        let ident = id.to_string();
+
         match self {
             Self::Attach(sandbox, request) => {
-                let (container, record) = (sandbox.tag.called(), request.record.as_ref());
+                let container = sandbox.tag.called();
+                let record = request.record.as_ref();
                 let pod_uid = record.and_then(|record| record.pod.as_ref()?.uid.as_deref());
                 tracing::info!(container, addresses, ident, pod_uid, "attached");
             }

@@ -49,6 +49,7 @@ impl Endpoints {
             Some(cidr) => self.reservation_for_pair(cidr).await?,
             None => new_id()?,
         };
+
         let create = Operation::CreatePair {
             pair: pair.to_owned(),
             cidr,
@@ -56,6 +57,7 @@ impl Endpoints {
         };
         let created = self.workers.run(&id, create).await?;
         let interface = created.interface.ok_or(AttachError::LinkNotFound)?;
+
         let candidate = Candidate {
             id: id.clone(),
             pod: None,
@@ -66,6 +68,7 @@ impl Endpoints {
             confinement,
             has_default_route,
         };
+
         if let Err(refusal) = self.steps.admit(candidate).await {
             self.workers
                 .run(&id, Operation::DeletePair(pair.to_owned()))
@@ -75,7 +78,7 @@ impl Endpoints {
         Ok(interface.mac)
     }
 
-    /// Lets a pair enter the sandbox that its runtime has this key for. Returns its options of network policy, and its gateways,
+    /// Lets a pair enter the sandbox with this runtime key. Returns its network policy options, and its gateways,
     /// which it has only with rules.
     pub(crate) async fn join_pair(
         &self,
@@ -107,13 +110,14 @@ impl Endpoints {
         }
     }
 
-    /// Makes this host the gateway of a pair. Beside another allocator, Weft cannot choose an address for that.
+    /// Makes this host the gateway of a pair. If another allocator manages the subnet, Weft cannot choose the gateway's address.
     async fn route_pair(
         &self,
         cidr: Option<Ipv4Cidr>,
         is_reserved: bool,
     ) -> Result<Routing, AddressError> {
-        let (record, allocated) = (Record::through_host(), cidr.as_slice());
+        let record = Record::through_host();
+        let allocated = cidr.as_slice();
         let addresses = self.families().available().addresses(allocated);
         let (_, exposed) = self.bridge().await?;
         if is_reserved
@@ -125,13 +129,14 @@ impl Endpoints {
                 .steps
                 .prepare_routing(&record, allocated, &addresses)
                 .await?;
-            warnings
-                .iter()
-                .for_each(|warning| tracing::warn!("{warning}"));
+            for warning in &warnings {
+                tracing::warn!("{warning}");
+            }
             if routing.gateway.is_some() {
                 return Ok(routing);
             }
         }
+
         Err(AddressError::InvalidPolicy(
             "a container with rules needs this host as its gateway: give the host an address in the network's subnet with \
              'weft expose ADDRESS'"
@@ -170,6 +175,7 @@ impl Endpoints {
         let Ok(Some(id)) = owner_of(pair).await else {
             return false;
         };
+
         let before = self.steps.user_of(&id, pair);
         let operation = Operation::SetPairUser(pair.to_owned(), user, names);
         // It is cancelled if the pair is being deleted.
@@ -182,11 +188,13 @@ impl Endpoints {
         // The kernel may have removed the pair with its container's namespace.
         let id = owner_of(pair).await?.or_else(|| {
             self.steps.table.read(|table| {
-                let mut all = table.entries();
-                let entry = all.find(|it| it.users.keys().any(|id| id.starts_with(pair)))?;
+                let mut entries = table.entries();
+                let entry =
+                    entries.find(|entry| entry.users.keys().any(|id| id.starts_with(pair)))?;
                 Some(entry.id.clone())
             })
         });
+
         // A daemon that was killed can leave a pair without a tag.
         let id = id.unwrap_or(EndpointId::Anonymous);
         let delete = Operation::DeletePair(pair.to_owned());
@@ -202,6 +210,7 @@ impl Endpoints {
         let before = std::mem::take(suspects);
         let mut unused = task::run_blocking(LibnetworkVeth::unused).await?;
         unused.retain(|(_, tag)| tag.pair_user().is_some());
+
         for (pair, tag) in unused {
             if before.contains(&pair) {
                 self.delete_pair(&pair).await?;
@@ -228,17 +237,18 @@ impl Steps {
         cidr: Option<Ipv4Cidr>,
         mac: Option<MacAddr>,
     ) -> Result<Interface, HostError> {
-        let (veth, bridge) = (LibnetworkVeth::new(pair)?, self.veths.bridge.clone());
-        let (name, tag) = (
-            veth.container_end_name().to_owned(),
-            IfaliasTag::new(id, ""),
-        );
+        let veth = LibnetworkVeth::new(pair)?;
+        let bridge = self.veths.bridge.clone();
+        let name = veth.container_end_name().to_owned();
+        let tag = IfaliasTag::new(id, "");
         let create = move || veth.create(&bridge, mac, &tag);
         let (port, mac) = self.in_turn(create).await?;
-        // The garbage collector may have taken the reservation for dead while it had no interface.
+
+        // The garbage collector may have considered the reservation dead while it had no interface.
         self.gc.pair_created(id).await;
         self.table.catch_up().await;
         self.table.assign(id, cidr.as_slice(), Placement::Interface);
+
         Ok(Interface {
             name,
             host_name: port.name,
@@ -258,16 +268,18 @@ impl Steps {
         user: &PairUser,
         names: &OwnNames,
     ) {
-        let set = |user| {
+        let set_user = |user| {
             let event = TableEvent::User(id.clone(), pair.to_owned(), user);
             self.table.apply(event);
         };
+
         // This comes first, so that a deletion finds the endpoint if the kernel removes the pair meanwhile.
         let before = self.user_of(id, pair);
-        set(Some(user.clone()));
+        set_user(Some(user.clone()));
         if tag_pair(pair, &user.container).await.is_none() {
-            return set(before);
+            return set_user(before);
         }
+
         let owner = NameOwner::of_pair(id, &user.container);
         let addresses = Vec::from_iter(ipv4(user.address));
         let assigned = self
@@ -276,11 +288,12 @@ impl Steps {
         if let Some(warning) = assigned.await {
             tracing::warn!(id = user.container, "{warning}");
         }
+
         // The garbage collector may have released the address just as the pair was created.
         if !self
             .table
             .get(id)
-            .is_some_and(|it| it.has_address(user.address))
+            .is_some_and(|entry| entry.has_address(user.address))
         {
             let found = self.table.list(Some(id.clone())).await.unwrap_or_default();
             let cidrs = found.into_iter().flat_map(|endpoint| endpoint.addresses);
@@ -288,13 +301,14 @@ impl Steps {
             let cidrs = Vec::from_iter(cidrs.filter_map(Cidr::ipv4));
             self.table.assign(id, &cidrs, Placement::Interface);
         }
+
         if self.host.families.configured.prefix().is_some() {
             // The runtime has configured the interface by now.
             self.table.catch_up().await;
         }
     }
 
-    /// `pair` may be the start of the runtime's id.
+    /// Deletes a pair and its DNS names. `pair` may be a prefix of the runtime's id.
     pub(super) async fn delete_pair(
         &self,
         id: &EndpointId,
@@ -306,20 +320,25 @@ impl Steps {
             veth.remove().map(|()| tag)
         };
         let tag = self.in_turn(delete).await.map_err(HostError::from)?;
+
         let mut users = self
             .table
             .get(id)
-            .map(|it| it.users.clone())
+            .map(|entry| entry.users.clone())
             .unwrap_or_default();
         users.retain(|known, _| known.starts_with(pair));
+
         // After a handover, a pair has its names before the runtime has reported its user.
         let tagged = tag.as_ref().and_then(IfaliasTag::pair_user);
-        if let Some(container) = tagged.filter(|_| users.is_empty()) {
+        if users.is_empty()
+            && let Some(container) = tagged
+        {
             let owner = NameOwner::of_pair(id, container);
             for cidr in self.reserved_for(id).await? {
                 self.names.remove(&owner, cidr.address()).await;
             }
         }
+
         // The pairs that Weave Net created for one container all have the container's id.
         if id.is_libnetwork() || users.is_empty() {
             self.table.apply(TableEvent::ReleasedAll(id.clone()));
@@ -355,7 +374,8 @@ async fn owner_of(pair: &str) -> Result<Option<EndpointId>, AttachError> {
 
 /// Writes the container's id into the tag of a pair. Returns `None` if the pair does not exist.
 async fn tag_pair(pair: &str, container: &str) -> Option<()> {
-    let (veth, container) = (LibnetworkVeth::new(pair).ok()?, container.to_owned());
+    let veth = LibnetworkVeth::new(pair).ok()?;
+    let container = container.to_owned();
     task::run_blocking(move || {
         let before = veth.tag().ok()??;
         let tag = IfaliasTag::new(&before.id(), &container);

@@ -16,25 +16,35 @@ impl Endpoints {
     pub(crate) async fn pod_interfaces(&self) -> Result<BTreeMap<String, Interface>, AddressError> {
         let table = self.steps.table.clone();
         task::run_blocking(move || table.sync(Reading::Exact)).await?;
+
         let mut recorded = BTreeSet::new();
         for id in self.steps.records.ids().await {
             // A pod whose record is unreadable must get rules too.
-            recorded.extend(self.steps.records.get(&id).await.map(|_| id));
+            if self.steps.records.get(&id).await.is_some() {
+                recorded.insert(id);
+            }
         }
+
         // A start also takes over the addresses that a pod gave itself, but only those that the allocator grants count.
         let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
-        let mut allocated = BTreeMap::from_iter(holdings.into_iter().map(|it| (it.id, it.cidrs)));
+        let mut allocated = BTreeMap::from_iter(
+            holdings
+                .into_iter()
+                .map(|holding| (holding.id, holding.cidrs)),
+        );
+
         Ok(self.steps.table.read(|table| {
             let interfaces = table.entries().filter_map(|entry| {
-                let (id, port) = (entry.id.managed()?, entry.port()?);
-                let is_from_weave = id.runtime() == CNI && !recorded.contains(&entry.id);
+                let id = entry.id.managed()?;
+                let port = entry.port()?;
+                let is_from_weave_net = id.runtime() == CNI && !recorded.contains(&entry.id);
                 let interface = Interface {
                     pod: entry.pod.clone().map(pod_name),
                     port: port.name.clone(),
                     mac: port.peer.as_ref().map(|peer| peer.mac),
                     addresses: allocated.remove(&entry.id).unwrap_or_default(),
                 };
-                (entry.pod.is_some() || is_from_weave).then(|| (id.to_string(), interface))
+                (entry.pod.is_some() || is_from_weave_net).then(|| (id.to_string(), interface))
             });
             interfaces.collect()
         }))
@@ -47,7 +57,7 @@ impl Endpoints {
         Some(table.read(|table| {
             table
                 .entries()
-                .map(|it| (it.id.clone(), Arc::clone(it)))
+                .map(|entry| (entry.id.clone(), Arc::clone(entry)))
                 .collect()
         }))
     }
@@ -55,12 +65,13 @@ impl Endpoints {
     /// Returns those of the endpoints that have neither an interface nor an address any more. Blocks.
     pub(crate) fn ended<'a>(&self, ids: impl Iterator<Item = &'a String>) -> BTreeSet<String> {
         let table = &self.steps.table;
-        let entry = |id: &String| table.get(&EndpointId::parse(id));
-        let has_no_address = |id: &&String| entry(id).is_none_or(|it| it.addresses.is_empty());
+        let look_up = |id: &String| table.get(&EndpointId::parse(id));
+        let has_no_address =
+            |id: &&String| look_up(id).is_none_or(|entry| entry.addresses.is_empty());
         let mut ended = BTreeSet::from_iter(ids.filter(has_no_address).cloned());
         if !ended.is_empty() {
             let is_current = table.sync(Reading::Cheap).is_ok();
-            ended.retain(|id| is_current && entry(id).is_none_or(|it| it.ports.is_empty()));
+            ended.retain(|id| is_current && look_up(id).is_none_or(|entry| entry.ports.is_empty()));
         }
         ended
     }

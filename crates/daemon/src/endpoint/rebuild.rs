@@ -26,18 +26,21 @@ impl Endpoints {
             cidrs: holding.cidrs.into_iter().map(Cidr::from).collect(),
             ends_with_owner: holding.is_container,
         });
-        let observed = living.iter().map(|it| {
-            let allocations = self.families().configured.allocations(&it.addresses);
-            (it.tag.id(), IpFamilies::Ipv4.addresses(&allocations))
+
+        let observed = living.iter().map(|endpoint| {
+            let allocations = self.families().configured.allocations(&endpoint.addresses);
+            (endpoint.tag.id(), IpFamilies::Ipv4.addresses(&allocations))
         });
         let exposed = (host::EndpointId::Bridge, exposed.unwrap_or_default());
         let in_use = observed.chain([exposed]).collect();
         for event in table.read(|table| table.restore(allocations.collect(), in_use)) {
             table.apply(event);
         }
+
         for id in &adopted.with_multicast_route {
             table.apply(TableEvent::MulticastRoute(id.clone(), true));
         }
+
         self.steps.records.load().await;
         living
     }
@@ -52,15 +55,25 @@ impl Endpoints {
         let mut present = BTreeSet::new();
         self.steps.table.read(|table| {
             for entry in table.entries() {
-                let addresses = ipv4_addresses(entry.addresses.iter().map(|it| it.cidr));
-                present.extend(addresses.into_iter().map(|it| (entry.id.to_string(), it)));
+                let addresses =
+                    ipv4_addresses(entry.addresses.iter().map(|assigned| assigned.cidr));
+                present.extend(
+                    addresses
+                        .into_iter()
+                        .map(|address| (entry.id.to_string(), address)),
+                );
             }
         });
+
         let mut is_responsive = true;
         for endpoint in living {
             let addresses = ipv4_addresses(endpoint.addresses.iter().copied());
             if let Some(container) = endpoint.tag.pair_user() {
-                present.extend(addresses.iter().map(|it| (container.to_owned(), *it)));
+                present.extend(
+                    addresses
+                        .iter()
+                        .map(|address| (container.to_owned(), *address)),
+                );
             }
             let pid = adopted.pids.get(&endpoint.interface.host_name).copied();
             let restored = self.restore_own_names(endpoint, pid, &addresses, &mut is_responsive);
@@ -68,6 +81,7 @@ impl Endpoints {
                 tracing::warn!(ident = endpoint.tag.ident(), "{warning}");
             }
         }
+
         self.steps
             .names
             .restore(store, &present, keeps_extern)
@@ -83,7 +97,8 @@ impl Endpoints {
         addresses: &[Ipv4Addr],
         is_responsive: &mut bool,
     ) -> Option<String> {
-        let (endpoint, names) = (tag.id(), &self.steps.names);
+        let endpoint = tag.id();
+        let names = &self.steps.names;
         let id = tag.pair_user().unwrap_or_else(|| tag.ident());
         let owner = NameOwner::of_pair(&endpoint, id);
         // A pair that Weave Net created is tagged with its container's id, so it is recognised by the name of its port.
@@ -91,6 +106,7 @@ impl Endpoints {
         // The runtime reports the names of a pair later; only a suspension has to precede the stored names.
         let is_named_later = (is_pair && tag.is_container()) || endpoint.managed().is_some();
         let addresses = if is_named_later { &[] } else { addresses };
+
         if tag.is_container() && *is_responsive {
             match tokio::time::timeout(RUNTIME_TIMEOUT, self.runtimes.inspect(id)).await {
                 Ok(Ok(found)) => {
@@ -102,6 +118,7 @@ impl Endpoints {
                 Err(_) => *is_responsive = false,
             }
         }
+
         let pid = pid.filter(|_| !is_named_later)?;
         names.add_hostname(&owner, pid, addresses).await
     }

@@ -41,7 +41,7 @@ impl Record {
         match way_out {
             WayOut::InPlaceOfRuntime => options.has_rules().then(Self::through_host),
             WayOut::ByRules if options.names_the_outside() => Some(Self::through_host()),
-            // It reaches only the DNS server.
+            // The container reaches only the DNS server.
             WayOut::ByRules => options.rules(Direction::Egress).map(|_| Self {
                 gateway: Some(Gateway::Host),
                 ..Self::default()

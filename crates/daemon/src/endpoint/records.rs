@@ -16,7 +16,7 @@ const ROWS: &str = "endpoint/";
 #[derive(Clone)]
 pub(super) struct Records {
     store: Arc<Store>,
-    /// It has the pod of each record.
+    /// The endpoint table, which mirrors the pod of each record.
     table: Table,
 }
 
@@ -39,7 +39,8 @@ impl Records {
 
     /// Returns an endpoint's record. An unreadable one counts as absent.
     pub(super) async fn get(&self, id: &EndpointId) -> Option<Record> {
-        let (store, name) = (Arc::clone(&self.store), format!("{ROWS}{id}"));
+        let store = Arc::clone(&self.store);
+        let name = format!("{ROWS}{id}");
         task::run_blocking(move || store.get(&name).ok()?).await
     }
 
@@ -51,23 +52,26 @@ impl Records {
         rows.into_iter().map(id).collect()
     }
 
-    /// Has the allocator's next commit write a record, or remove it, so that a crash cannot separate it from the addresses.
+    /// Stages the write or removal of a record for the allocator's next commit, so that a crash cannot separate it from the addresses.
     pub(super) async fn stage(&self, id: &EndpointId, record: Option<&Record>) {
-        let (store, batch) = (Arc::clone(&self.store), self.batch(id, record));
+        let store = Arc::clone(&self.store);
+        let batch = self.batch(id, record);
         task::run_blocking(move || store.stage(&batch)).await;
         self.publish(id, record);
     }
 
     /// Writes a record, or removes it.
     pub(super) async fn save(&self, id: &EndpointId, record: Option<&Record>) {
-        let (store, batch) = (Arc::clone(&self.store), self.batch(id, record));
+        let store = Arc::clone(&self.store);
+        let batch = self.batch(id, record);
         // The store logs a failure, and retries.
         let _ = task::run_blocking(move || store.commit_eventually(&batch)).await;
         self.publish(id, record);
     }
 
     fn batch(&self, id: &EndpointId, record: Option<&Record>) -> Batch {
-        let (mut batch, name) = (self.store.batch(), format!("{ROWS}{id}"));
+        let mut batch = self.store.batch();
+        let name = format!("{ROWS}{id}");
         match record.filter(|record| **record != Record::default()) {
             Some(record) => batch.put(&name, record),
             None => batch.remove(&name),

@@ -56,27 +56,32 @@ impl Refresh {
             .filter(|found| found.owner == *id)
             .map(|found| found.addresses)
             .unwrap_or_default();
-        let (owner, of_pairs) = (id.into(), table.pair_addresses(&self.container));
+
+        let owner = id.into();
+        let pair_addresses = table.pair_addresses(&self.container);
         let known = table
             .configured(id)
             .into_iter()
-            .filter(|address| !of_pairs.contains(address));
+            .filter(|address| !pair_addresses.contains(address));
         let (kept, lost): (Vec<_>, Vec<_>) = known.partition(|address| present.contains(address));
+
         if self.has_started {
             table.release(id, lost.iter().copied());
             for address in lost {
                 names.remove(&owner, address).await;
             }
         } else if !lost.is_empty() {
-            let none = OwnNames {
+            let no_names = OwnNames {
                 hostnames: Vec::new(),
                 ..self.names.clone()
             };
-            names.assign(&owner, &lost, &none, Adding::New).await;
+            names.assign(&owner, &lost, &no_names, Adding::New).await;
         }
+
         if let Some(warning) = names.assign(&owner, &kept, &self.names, Adding::New).await {
             tracing::warn!(id = id.to_string(), "{warning}");
         }
+
         // The garbage collector may have removed the owner's names just before they were assigned.
         let still_known = table.configured(id);
         for address in kept

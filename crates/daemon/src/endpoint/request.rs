@@ -112,7 +112,7 @@ impl Request {
     }
 
     /// Returns which free address is allocated. Runtimes replace containers quickly, and others may still send to the old
-    /// one, so their addresses rest.
+    /// one, so they get the address that has been free for longest.
     pub(super) fn order(&self, otherwise: Order) -> Order {
         let Some(record) = &self.record else {
             return otherwise;

@@ -1,4 +1,4 @@
-//! Addresses that a runtime reserves by number, as Docker's libnetwork does. Each has an owner of its own with a random id.
+//! Addresses that a runtime reserves by value, as Docker's libnetwork does. Each has an owner of its own with a random id.
 //!
 //! A reservation is either for a pair that is about to be created, and ends with that, or *lasting*: it has no interface of
 //! Weft's, like a gateway, and stays until the runtime gives it up.
@@ -51,21 +51,27 @@ impl Endpoints {
         Ok(cidr.address())
     }
 
-    /// Makes sure that an address is not allocated to anything new. That is also so if it is in use here or on another
-    /// host; the caller repeats the request in case that use ends.
+    /// Makes sure that an address is not allocated to anything new. It also succeeds if the address is in use here or on
+    /// another host; the caller repeats the request in case that use ends.
     pub(crate) async fn reserve_lasting(&self, cidr: Ipv4Cidr) -> Result<(), PairError> {
         let address = cidr.address();
-        let claimed = self.ask(claim(&new_id()?, cidr, false));
+        let claim_request = self.ask(claim(&new_id()?, cidr, false));
         let claimed = match self.holder_of(address).await? {
-            None => claimed.await,
+            None => claim_request.await,
             Some(holder)
                 if holder.is_container && self.is_idle_reservation(&holder, address).await? =>
             {
                 // Both requests are sent before either is answered.
-                tokio::join!(biased; self.ask(Free { ident: holder.id.to_string(), address }), claimed).1
+                let free = self.ask(Free {
+                    ident: holder.id.to_string(),
+                    address,
+                });
+                let (_, claimed) = tokio::join!(biased; free, claim_request);
+                claimed
             }
             Some(_) => Ok(()),
         };
+
         match claimed {
             Err(AddressError::Refused(
                 Refusal::OwnedElsewhere { .. } | Refusal::OwnedHere { .. } | Refusal::InUse { .. },
@@ -88,19 +94,12 @@ impl Endpoints {
 
     /// Releases all lasting reservations except these.
     pub(crate) async fn retain_lasting(&self, keep: &BTreeSet<Ipv4Addr>) -> Result<(), PairError> {
-        for holder in self
-            .holdings()
-            .await?
-            .iter()
-            .filter(|holder| is_lasting(holder))
-        {
-            for address in holder
-                .cidrs
-                .iter()
-                .map(Ipv4Cidr::address)
-                .filter(|address| !keep.contains(address))
-            {
-                self.release_reservation(holder, address).await?;
+        let holdings = self.holdings().await?;
+        for holder in holdings.iter().filter(|holder| is_lasting(holder)) {
+            for address in holder.cidrs.iter().map(Ipv4Cidr::address) {
+                if !keep.contains(&address) {
+                    self.release_reservation(holder, address).await?;
+                }
             }
         }
         Ok(())
@@ -118,6 +117,7 @@ impl Endpoints {
         let Some(holder) = self.holder_of(address).await? else {
             return Ok(false);
         };
+
         if !holder.id.is_libnetwork()
             || holder
                 .cidrs
@@ -154,6 +154,7 @@ impl Endpoints {
             self.ask(claim(&id, cidr, true)).await?;
             return Ok(id);
         };
+
         if is_lasting(&holder) || !self.is_idle_reservation(&holder, address).await? {
             return Err(PairError::InUse(address));
         }
@@ -185,6 +186,7 @@ impl Endpoints {
                 .flat_map(|endpoint| endpoint.addresses);
             return Ok(in_use.all(|cidr| cidr.address() != address));
         }
+
         let tags = task::run_blocking(veth::tags).await?;
         Ok(holder.id.is_libnetwork() && tags.iter().all(|tag| tag.id() != holder.id))
     }

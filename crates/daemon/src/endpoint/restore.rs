@@ -83,58 +83,69 @@ impl Restorer {
             .get(OLD_TAGS)
             .map_err(HostError::from)?
             .unwrap_or_default();
+
         let veths = self.veths.clone();
         let found = task::run_blocking(move || veths.attachments().map(without_unfinished)).await?;
         let found = self.label(found, &old).await;
         if !old.is_empty() {
             store.put_eventually(OLD_TAGS, &BTreeMap::<String, OldTag>::new());
         }
+
         let held = self.held().await?;
         let mut adopted = Adopted::default();
         for (attachment, label) in &found {
             adopted.present.insert(label.id());
-            let routed = attachment.multicast_route.then(|| label.id());
-            adopted.with_multicast_route.extend(routed);
-            let pid = attachment
-                .pid
-                .map(|pid| (attachment.port.name.clone(), pid));
-            adopted.pids.extend(pid);
+            if attachment.multicast_route {
+                adopted.with_multicast_route.insert(label.id());
+            }
+            if let Some(pid) = attachment.pid {
+                adopted.pids.insert(attachment.port.name.clone(), pid);
+            }
         }
+
         let mut records = BTreeMap::new();
         for id in self.records.ids().await {
-            records.extend(self.records.get(&id).await.map(|record| (id, record)));
+            if let Some(record) = self.records.get(&id).await {
+                records.insert(id, record);
+            }
         }
+
         let (exposed, has_had_prefix) = self
             .host
             .call(|host| Ok((host.exposed(), host.has_had_prefix()?)))
             .await?;
-        let (veths, families) = (self.veths.clone(), self.host.families.configured);
+
+        let veths = self.veths.clone();
+        let families = self.host.families.configured;
         let (mut in_use, left_out) = task::run_blocking(move || {
-            let (mut in_use, mut left_out) = (Vec::new(), 0);
+            let mut in_use = Vec::new();
+            let mut left_out = 0;
             for (attachment, label) in found {
-                let (believed, rest) = believed(&attachment, &label, &held, families);
+                let (accepted, rest) = accepted_addresses(&attachment, &label, &held, families);
                 left_out += rest;
                 // Addresses that a container added itself are not adopted, so it may remove them again.
                 let remembered = held.get(&label.id()).map_or(&[][..], Vec::as_slice);
-                let given = believed.iter().filter(|cidr| remembered.contains(cidr));
+                let given = accepted.iter().filter(|cidr| remembered.contains(cidr));
                 let given: Vec<Cidr> = given.copied().map(Cidr::from).collect();
                 let is_given = |cidr: &Cidr| {
-                    given.iter().any(|it| {
-                        it == cidr
-                            || has_had_prefix && cidr.is_ipv6() && cidr.stands_for(it.address())
+                    given.iter().any(|own| {
+                        own == cidr
+                            || has_had_prefix && cidr.is_ipv6() && cidr.stands_for(own.address())
                     })
                 };
                 let addresses =
                     Vec::from_iter(attachment.addresses.iter().copied().filter(is_given));
+
                 let record = records.remove(&label.id()).unwrap_or_default();
                 let routing =
                     Routing::new(&record, &given, &exposed).for_addresses(&record, &addresses);
                 veths.adopt(&attachment, &label, addresses, routing);
-                in_use.extend(in_use_by(&label, believed));
+                in_use.extend(in_use_by(&label, accepted));
             }
             (in_use, left_out)
         })
         .await;
+
         in_use.extend(self.exposed().await?);
         Ok((Claims::new(in_use, left_out), adopted))
     }
@@ -148,11 +159,12 @@ impl Restorer {
         let is_unknown = |attachment: &Attachment| {
             attachment.port.label.is_none() && !old.contains_key(&attachment.port.name)
         };
-        let of_runtimes = if found.iter().any(is_unknown) {
-            self.of_runtimes().await
+        let runtime_tags = if found.iter().any(is_unknown) {
+            self.tags_from_runtimes().await
         } else {
             BTreeMap::new()
         };
+
         let mut labelled = Vec::with_capacity(found.len());
         for attachment in found {
             if attachment.port.label.is_none() {
@@ -161,7 +173,7 @@ impl Restorer {
                     .cloned()
                     .map(IfaliasTag::from);
                 let identity = attachment.netns.identity();
-                let known = known.or_else(|| of_runtimes.get(&identity).cloned());
+                let known = known.or_else(|| runtime_tags.get(&identity).cloned());
                 let label = known.unwrap_or_else(|| attachment.tag());
                 // Tag it even if an unreachable runtime would know better: the tag shows that its owner is alive.
                 if let Err(error) = veth::set_tag(&attachment, &label) {
@@ -177,7 +189,7 @@ impl Restorer {
     }
 
     /// Returns a tag for the namespace of each running container, as far as the runtimes answer.
-    async fn of_runtimes(&self) -> BTreeMap<linux::netns::NetnsInode, IfaliasTag> {
+    async fn tags_from_runtimes(&self) -> BTreeMap<linux::netns::NetnsInode, IfaliasTag> {
         let mut tags = BTreeMap::new();
         for runtime in self.runtimes.0.iter() {
             for id in runtime.running().await.unwrap_or_default() {
@@ -201,7 +213,10 @@ impl Restorer {
 
     async fn held(&self) -> Result<BTreeMap<EndpointId, Vec<Ipv4Cidr>>, AddressError> {
         let holdings = self.allocator.holdings().await?.unwrap_or_default();
-        Ok(holdings.into_iter().map(|it| (it.id, it.cidrs)).collect())
+        Ok(holdings
+            .into_iter()
+            .map(|holding| (holding.id, holding.cidrs))
+            .collect())
     }
 
     /// Returns the host's own addresses.
@@ -242,15 +257,16 @@ impl Restorer {
         let mut settled = Some(settled);
         loop {
             // The claims run concurrently, so that they share one disk write.
-            let mut asked = JoinSet::new();
+            let mut requests = JoinSet::new();
             while let Some(claim) = claims.poll_claim() {
                 let allocator = self.allocator.clone();
-                asked.spawn(async move {
+                requests.spawn(async move {
                     let answer = allocator.ask(keep(&claim)).await;
                     (claim, answer)
                 });
             }
-            for (claim, answer) in asked.join_all().await {
+
+            for (claim, answer) in requests.join_all().await {
                 match answer {
                     // A claim is cancelled if its owner has ended.
                     Ok(()) | Err(AddressError::Cancelled) => {}
@@ -264,10 +280,14 @@ impl Restorer {
                     Err(_) => return,
                 }
             }
+
             for notice in claims.take_notices() {
                 tracing::error!("{notice}");
             }
-            settled.take().map(|settled| settled.send(()));
+            if let Some(settled) = settled.take() {
+                let _ = settled.send(());
+            }
+
             let Some(look_at) = claims.look_at() else {
                 return;
             };
@@ -276,7 +296,7 @@ impl Restorer {
                 Ok(in_use) => claims.handle_scan(&in_use),
                 Err(error) => {
                     tracing::warn!(%error, "cannot inspect containers");
-                    tokio::time::sleep(PAUSE).await;
+                    tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
         }
@@ -298,7 +318,7 @@ fn without_unfinished(mut found: Vec<Attachment>) -> Vec<Attachment> {
 }
 
 /// The delay before the containers are inspected again after a failure.
-const PAUSE: std::time::Duration = std::time::Duration::from_secs(1);
+const RETRY_DELAY: std::time::Duration = std::time::Duration::from_secs(1);
 
 fn keep(claim: &InUse) -> Keep {
     Keep {
@@ -309,7 +329,7 @@ fn keep(claim: &InUse) -> Keep {
 }
 
 /// Returns the addresses of an interface that are accepted for claiming, and the number of those left out.
-fn believed(
+fn accepted_addresses(
     attachment: &Attachment,
     label: &IfaliasTag,
     held: &BTreeMap<EndpointId, Vec<Ipv4Cidr>>,

@@ -30,10 +30,11 @@ impl Routing {
             Gateway::Host => {
                 let own = addresses.first()?;
                 let is_shared =
-                    |it: &&Cidr| own.contains(it.address()) && it.contains(own.address());
+                    |cidr: &&Cidr| own.contains(cidr.address()) && cidr.contains(own.address());
                 Some(exposed.iter().find(is_shared)?.ipv4()?.address())
             }
         });
+
         let complete = |mut route: StaticRoute| {
             let is_on_link = route.scope.is_some_and(|scope| scope >= SCOPE_LINK);
             if route.gateway.is_none() && record.gateway.is_some() && !is_on_link {
@@ -41,7 +42,11 @@ impl Routing {
             }
             Some(route)
         };
-        let routes = record.routes.iter().filter_map(|it| parse_route(it).ok());
+
+        let routes = record
+            .routes
+            .iter()
+            .filter_map(|route| parse_route(route).ok());
         Self {
             gateway,
             ipv6_gateway: None,
@@ -51,9 +56,9 @@ impl Routing {
     }
 
     /// Adapts IPv4 routing to an interface with these addresses. Only this host is known to have the derived address of
-    /// the gateway, so only a default route through it gets an IPv6 twin.
+    /// the gateway, so only a default route through it gets an IPv6 counterpart.
     pub(super) fn for_addresses(mut self, record: &Record, addresses: &[Cidr]) -> Self {
-        let prefix = addresses.iter().find_map(|it| match it.address() {
+        let prefix = addresses.iter().find_map(|cidr| match cidr.address() {
             IpAddr::V6(address) => Some(Ipv6Prefix::of(address)),
             IpAddr::V4(_) => None,
         });
@@ -61,18 +66,19 @@ impl Routing {
             (prefix, self.gateway, record.gateway)
         {
             self.ipv6_gateway = Some(prefix.address(gateway));
-            let is_default = |it: &&StaticRoute| {
-                it.destination.prefix_len() == 0 && it.gateway == Some(gateway.into())
+            let is_default = |route: &&StaticRoute| {
+                route.destination.prefix_len() == 0 && route.gateway == Some(gateway.into())
             };
-            let twins = self.routes.iter().filter(is_default).filter_map(|route| {
+            let ipv6_routes = self.routes.iter().filter(is_default).filter_map(|route| {
                 Some(StaticRoute {
                     destination: Cidr::new(Ipv6Addr::UNSPECIFIED.into(), 0)?,
                     gateway: self.ipv6_gateway.map(IpAddr::V6),
                     ..*route
                 })
             });
-            self.routes.extend(Vec::from_iter(twins));
+            self.routes.extend(Vec::from_iter(ipv6_routes));
         }
+
         self.keep_families_of(addresses);
         self
     }
@@ -80,10 +86,10 @@ impl Routing {
     /// Returns whether it has a default route through its gateway.
     pub(super) fn has_default_route(&self) -> bool {
         let mut routes = self.routes.iter();
-        routes.any(|it| {
-            it.destination.prefix_len() == 0
-                && it.gateway.is_some()
-                && it.gateway == self.gateway.map(IpAddr::V4)
+        routes.any(|route| {
+            route.destination.prefix_len() == 0
+                && route.gateway.is_some()
+                && route.gateway == self.gateway.map(IpAddr::V4)
         })
     }
 
@@ -91,26 +97,34 @@ impl Routing {
     pub(super) fn keep_families_of(&mut self, addresses: &[Cidr]) {
         let has_ipv6 = addresses.iter().any(Cidr::is_ipv6);
         let has_ipv4 = !has_ipv6 || !addresses.iter().all(Cidr::is_ipv6);
-        self.routes.retain(|it| {
-            if it.destination.is_ipv6() {
+
+        self.routes.retain(|route| {
+            if route.destination.is_ipv6() {
                 has_ipv6
             } else {
                 has_ipv4
             }
         });
-        self.gateway.take_if(|_| !has_ipv4);
-        self.ipv6_gateway.take_if(|_| !has_ipv6);
+        if !has_ipv4 {
+            self.gateway = None;
+        }
+        if !has_ipv6 {
+            self.ipv6_gateway = None;
+        }
     }
 
     /// Names the DNS server, and adds a route to it if the endpoint has none.
     pub(super) fn add_dns_server(&mut self, server: IpAddr, addresses: &[Cidr]) {
         self.dns_server = Some(server);
         let destinations = self.routes.iter().map(|route| &route.destination);
-        if !destinations.chain(addresses).any(|it| it.contains(server)) {
+        if !destinations
+            .chain(addresses)
+            .any(|cidr| cidr.contains(server))
+        {
             let gateway = self.gateway.map(IpAddr::V4);
-            let host = Cidr::new(server, 32);
-            self.routes
-                .extend(host.map(|host| StaticRoute::new(host, gateway)));
+            if let Some(host) = Cidr::new(server, 32) {
+                self.routes.push(StaticRoute::new(host, gateway));
+            }
         }
     }
 }
@@ -165,7 +179,7 @@ mod tests {
         let via = |route: &StaticRoute| {
             route
                 .gateway
-                .map_or_else(|| "link".to_owned(), |it| it.to_string())
+                .map_or_else(|| "link".to_owned(), |gateway| gateway.to_string())
         };
         routing.routes.iter().map(via).collect()
     }

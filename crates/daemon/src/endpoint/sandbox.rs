@@ -91,24 +91,28 @@ impl OpenSandbox {
         } = target;
         let requested = container
             .as_ref()
-            .map(|it| it.endpoint_id(&interface))
+            .map(|container| container.endpoint_id(&interface))
             .transpose()?;
+
         let mut namespace =
             linux::container::attach::Sandbox::enter(open(&sandbox)?).map_err(HostError::from)?;
         namespace
             .restore(&veths.containers, &interface)
             .map_err(HostError::from)?;
+
         let existing = match namespace.state(&interface) {
             Ok(state) => state,
             Err(AttachError::Foreign(_)) => None,
             Err(error) => return Err(HostError::from(error).into()),
         };
         let is_attached = existing.is_some();
+
         // A daemon that was killed just after it created an interface leaves it like this.
         let is_unclaimed = existing
             .as_ref()
             .is_some_and(|state| state.tag.is_none() && state.addresses.is_empty());
         let existing = existing.and_then(|state| state.tag);
+
         let is_default = interface == DEFAULT_INTERFACE;
         let id = match requested {
             Some(id @ EndpointId::Managed(_)) => {
@@ -130,6 +134,7 @@ impl OpenSandbox {
             Some(_) | None if is_default => EndpointId::Namespace(namespace.id()),
             Some(_) | None => EndpointId::Interface(namespace.id(), interface.clone()),
         };
+
         let (pid, given_as) = match sandbox {
             Sandbox::Process(pid) => (Some(pid), format!("pid:{pid}")),
             Sandbox::Netns(path) | Sandbox::Callers(CallersNetns { path, .. }) => (None, path),

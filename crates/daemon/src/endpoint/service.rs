@@ -108,10 +108,10 @@ impl Endpoints {
             records: self.steps.records.clone(),
             table: self.steps.table.clone(),
         };
-        let mut kept = Vec::new();
+        let mut running = Vec::new();
         let adopted = match restorer.adopt(store).await {
             Ok((claims, adopted)) => {
-                kept.push(restorer.claim(claims, tasks).await);
+                running.push(restorer.claim(claims, tasks).await);
                 adopted
             }
             Err(error) => {
@@ -119,25 +119,28 @@ impl Endpoints {
                 Adopted::default()
             }
         };
-        kept.push(
+
+        running.push(
             collector
                 .start(&adopted.present, &self.runtimes, tasks)
                 .await,
         );
+
         let living = self.rebuild_table(&adopted).await;
         self.steps.publish_ipv6_addresses().await;
         self.restore_names((&living, &adopted), store, keeps_extern_names)
             .await;
+
         let following = self.steps.table.clone().follow(self.steps.host.plugged());
-        kept.push(tasks.spawn("endpoint table", following));
+        running.push(tasks.spawn("endpoint table", following));
         let scanning = expiry::keep_scanning(self.steps.clone(), self.workers.clone());
-        kept.push(tasks.keep("expiry of endpoints", scanning));
-        kept.push(tasks.spawn("allocated addresses", self.clone().publish_allocated()));
-        kept.push(tasks.spawn(
+        running.push(tasks.keep("expiry of endpoints", scanning));
+        running.push(tasks.spawn("allocated addresses", self.clone().publish_allocated()));
+        running.push(tasks.spawn(
             "IPv6 names",
             self.steps.clone().keep_publishing_ipv6_addresses(),
         ));
-        kept
+        running
     }
 
     /// Returns the address families that are configured, and those that are available.
@@ -155,6 +158,7 @@ impl Endpoints {
         if !self.steps.table.configured(&container).is_empty() {
             owners.insert(container);
         }
+
         for id in owners {
             let operation = Operation::RefreshNames(refresh.clone());
             if let Err(error) = self.run(&id, operation).await {
@@ -170,7 +174,7 @@ impl Endpoints {
             && matches!(interface_of(pid).await, Ok(Some(found)) if found.addresses.is_empty())
     }
 
-    /// Has a container's runtime rewrite its `/etc/hosts`, with further `NAME:ADDRESS` entries.
+    /// Asks a container's runtime to rewrite its `/etc/hosts`, with further `NAME:ADDRESS` entries.
     pub(crate) async fn write_hosts(
         &self,
         target: &Target,
@@ -180,12 +184,13 @@ impl Endpoints {
         let addresses = addresses
             .filter_map(|cidr| Some(cidr.ipv4()?.address()))
             .collect();
+
         if let Some(container) = &target.container
             && let Some(runtime) = self
                 .runtimes
                 .0
                 .iter()
-                .find(|it| it.name() == container.runtime)
+                .find(|runtime| runtime.name() == container.runtime)
         {
             runtime
                 .write_hosts(&container.id, addresses, entries)
@@ -205,6 +210,7 @@ impl Endpoints {
         request.confinement.keys.extend(given.keys);
         request.confinement.ports.extend(given.ports);
         self.check_policy(&request.confinement.keys)?;
+
         let mut retries = 0..RETRIES_MAX;
         loop {
             let sandbox = self.enter(target).await?;
@@ -235,7 +241,8 @@ impl Endpoints {
         wait: WaitPolicy,
     ) -> Result<EndpointResult, EndpointError> {
         let sandbox = self.enter(target).await?;
-        let (id, request) = (sandbox.tag.id(), Request::new(addresses, wait));
+        let id = sandbox.tag.id();
+        let request = Request::new(addresses, wait);
         Ok(self.run(&id, Operation::Reserve(sandbox, request)).await?)
     }
 
@@ -287,9 +294,9 @@ impl Endpoints {
     ) -> Result<Cidr, HostError> {
         let exposed = self.steps.host.call(move |host| {
             host.expose(cidr, masquerade)?;
-            let mut all = host.exposed().into_iter();
-            Ok(all
-                .find(|had| had.address() == cidr.address())
+            let mut addresses = host.exposed().into_iter();
+            Ok(addresses
+                .find(|known| known.address() == cidr.address())
                 .unwrap_or(cidr))
         });
         let exposed = exposed.await?;
@@ -317,7 +324,7 @@ impl Endpoints {
             .await
     }
 
-    /// Has the allocator release one address of an owner, or all, whatever its interface has.
+    /// Releases one address of an owner, or all, in the allocator, regardless of what is on its interface.
     pub(crate) async fn forget(
         &self,
         id: &EndpointId,
@@ -345,16 +352,24 @@ impl Endpoints {
     /// Lists at most `count_max` of the network namespaces that were attached without a container runtime.
     pub(crate) fn namespaces(&self, count_max: usize) -> Vec<api::v1::overview::Namespace> {
         self.steps.table.read(|table| {
-            let bare = table.entries().filter(|it| it.id.runtime().is_none());
+            let bare = table.entries().filter(|entry| entry.id.runtime().is_none());
             let described = bare.filter_map(|entry| {
-                let first = Vec::from_iter(entry.addresses.first().and_then(|it| it.cidr.ipv4()));
+                let first = Vec::from_iter(
+                    entry
+                        .addresses
+                        .first()
+                        .and_then(|assigned| assigned.cidr.ipv4()),
+                );
                 let both = self.families().configured.addresses(&first).into_iter();
-                let mut derived = both.filter(Cidr::is_ipv6).map(|it| it.address());
+                let mut derived = both.filter(Cidr::is_ipv6).map(|cidr| cidr.address());
                 Some(api::v1::overview::Namespace {
                     name: display_name(entry.tag()?),
                     id: entry.id.to_string(),
-                    address: entry.addresses.first().map(|it| it.cidr.address()),
-                    ipv6_address: derived.find(|it| entry.has_on_interface(*it)),
+                    address: entry
+                        .addresses
+                        .first()
+                        .map(|assigned| assigned.cidr.address()),
+                    ipv6_address: derived.find(|address| entry.has_on_interface(*address)),
                 })
             });
             described.take(count_max).collect()
@@ -424,7 +439,8 @@ impl Endpoints {
 
     /// Returns the endpoint that a target means.
     pub(crate) async fn resolve(&self, target: &Target) -> Result<Resolved, TargetError> {
-        let (sandbox, veths) = (self.enter(target).await?, self.steps.veths.clone());
+        let sandbox = self.enter(target).await?;
+        let veths = self.steps.veths.clone();
         let resolve = move || Resolved {
             id: sandbox.tag.id(),
             pid: sandbox.pid,
@@ -461,11 +477,12 @@ impl Endpoints {
     }
 
     async fn enter(&self, target: &Target) -> Result<Arc<OpenSandbox>, TargetError> {
-        let (target, veths) = (target.clone(), self.steps.veths.clone());
+        let target = target.clone();
+        let veths = self.steps.veths.clone();
         task::run_blocking(move || OpenSandbox::enter(target, &veths).map(Arc::new)).await
     }
 
-    /// Has an endpoint's worker carry out an operation.
+    /// Runs an operation on an endpoint's worker.
     pub(super) async fn run(
         &self,
         id: &EndpointId,
@@ -480,6 +497,7 @@ impl Endpoints {
         let Err(AddressError::Refused(Refusal::OwnedHere { cidr, holder })) = result else {
             return result;
         };
+
         self.steps.table.catch_up().await;
         let entry = self.steps.table.get(&EndpointId::parse(&holder));
         let tag = entry.as_ref().and_then(|entry| entry.tag());

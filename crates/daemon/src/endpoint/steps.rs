@@ -31,7 +31,7 @@ use crate::dns::Dns;
 use crate::host::HostHandle;
 
 /// The most containers whose interfaces are changed concurrently.
-const PLUGGED_AT_ONCE: usize = 8;
+const CONCURRENT_CHANGES_MAX: usize = 8;
 
 /// The result of a step.
 pub(super) struct Performed {
@@ -82,7 +82,7 @@ pub(super) struct Steps {
     pub(super) gate: Gate,
     /// What the name table was last told about IPv6.
     pub(super) published_ipv6: Arc<Mutex<Option<SetIpv6Addresses>>>,
-    turns: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
 }
 
 impl Steps {
@@ -111,7 +111,7 @@ impl Steps {
             gc,
             gate,
             published_ipv6: Arc::default(),
-            turns: Arc::new(Semaphore::new(PLUGGED_AT_ONCE)),
+            permits: Arc::new(Semaphore::new(CONCURRENT_CHANGES_MAX)),
         }
     }
 
@@ -147,7 +147,8 @@ impl Steps {
 
     /// Carries out an operation that allocates nothing.
     async fn run(&self, id: &EndpointId, operation: &Operation) -> Result<Performed, AddressError> {
-        let (mut unused, mut interface) = (Vec::new(), None);
+        let mut unused = Vec::new();
+        let mut interface = None;
         match operation {
             Operation::Detach(sandbox, wanted) => unused = self.detach(id, sandbox, wanted).await?,
             Operation::Hide(wanted) => unused = self.hide(id, wanted).await?,
@@ -175,7 +176,7 @@ impl Steps {
     }
 
     /// Returns which free address is allocated unless a request says otherwise. Rules know a container by its address, and other
-    /// hosts learn of its end with a delay, so with network policy all addresses rest.
+    /// hosts learn of its end with a delay, so with network policy the address that has been free for longest is chosen.
     pub(super) fn default_order(&self) -> Order {
         if self.gate.for_containers().is_some() {
             Order::LongestFree { except: None }
@@ -189,10 +190,10 @@ impl Steps {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> T {
-        let turn = Arc::clone(&self.turns).acquire_owned().await;
-        let turn = turn.expect("it is never closed");
+        let permit = Arc::clone(&self.permits).acquire_owned().await;
+        let permit = permit.expect("it is never closed");
         task::run_blocking(move || {
-            let _turn = turn;
+            let _permit = permit;
             work()
         })
         .await

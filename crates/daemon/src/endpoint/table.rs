@@ -1,4 +1,4 @@
-//! The shell around [`host::EndpointTable`]: its only writer, which also follows the kernel's ports and publishes each change.
+//! The wrapper around [`host::EndpointTable`]: its only writer, which also follows the kernel's ports and publishes each change.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -79,32 +79,38 @@ impl Table {
     /// Returns the IPv4 addresses that an endpoint was given on its interface.
     pub(super) fn configured(&self, id: &EndpointId) -> BTreeSet<Ipv4Addr> {
         let entry = self.get(id);
-        let cidrs = entry.iter().flat_map(|it| it.placed(Placement::Interface));
-        cidrs.filter_map(|it| Some(it.ipv4()?.address())).collect()
+        let cidrs = entry
+            .iter()
+            .flat_map(|entry| entry.placed(Placement::Interface));
+        cidrs
+            .filter_map(|cidr| Some(cidr.ipv4()?.address()))
+            .collect()
     }
 
     /// Returns the addresses that a container has in Docker networks.
     pub(super) fn pair_addresses(&self, container: &str) -> Vec<Ipv4Addr> {
         self.read(|table| {
-            let users = table.of_container(container).flat_map(|it| &it.users);
+            let users = table.of_container(container).flat_map(|entry| &entry.users);
             users.filter_map(|(_, user)| ipv4(user.address)).collect()
         })
     }
 
     /// Returns the IPv4 addresses on the bridge and on attached interfaces, each with whether Weft assigned it.
     pub(super) fn addresses_in_use(&self) -> BTreeMap<Ipv4Addr, bool> {
-        let mut all = BTreeMap::new();
+        let mut in_use = BTreeMap::new();
         for entry in locked(&self.0.table).entries() {
             let exposed = entry.placed(Placement::Interface);
             let exposed = exposed.filter(|_| entry.id == EndpointId::Bridge);
             let ports = entry.ports.values().filter(|port| port.is_on_bridge);
-            let ends = ports.filter_map(|port| port.peer.as_ref().filter(|it| it.is_up));
-            for cidr in exposed.chain(ends.flat_map(|it| it.addresses.iter().copied())) {
+            let ends = ports.filter_map(|port| port.peer.as_ref().filter(|peer| peer.is_up));
+            for cidr in exposed.chain(ends.flat_map(|peer| peer.addresses.iter().copied())) {
                 let address = cidr.address();
-                all.extend(ipv4(address).map(|it| (it, entry.has_address(address))));
+                if let Some(ipv4_address) = ipv4(address) {
+                    in_use.insert(ipv4_address, entry.has_address(address));
+                }
             }
         }
-        all
+        in_use
     }
 
     pub(super) fn subscribe(&self) -> Changes {
@@ -148,6 +154,7 @@ impl Table {
             if !monitor.has_bridge() {
                 return Err(BridgeError::NoBridge(table.0.bridge.clone()).into());
             }
+
             let entries = table.read(|table| match &only {
                 Some(id) => Vec::from_iter(table.get(id).cloned()),
                 None => table.entries().cloned().collect(),
@@ -156,9 +163,11 @@ impl Table {
                 let attached = entry.ports.values().filter(|port| port.is_on_bridge);
                 attached.map(move |port| (entry, port))
             });
+
             let living = monitor.living(ports.clone().map(|(_, port)| port.index).collect())?;
             let ports = ports.filter(|(_, port)| living.contains(&port.index));
-            let mut found = Vec::from_iter(ports.filter_map(|(it, port)| Endpoint::of(it, port)));
+            let mut found =
+                Vec::from_iter(ports.filter_map(|(entry, port)| Endpoint::of(entry, port)));
             found.sort_by(|a, b| a.interface.host_name.cmp(&b.interface.host_name));
             Ok(found)
         })
@@ -212,7 +221,10 @@ mod tests {
             table.release(&id, [cidr.address()]);
         }
         let all = Vec::from_iter(std::iter::from_fn(|| stream.try_recv().ok()));
-        let counts = Vec::from_iter(all.iter().map(|it| (it.added().len(), it.removed().len())));
+        let counts = Vec::from_iter(
+            all.iter()
+                .map(|change| (change.added().len(), change.removed().len())),
+        );
         assert_eq!(counts, [(1, 0), (0, 1)]);
         assert_eq!(table.get(&id), None);
     }

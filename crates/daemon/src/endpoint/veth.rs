@@ -20,8 +20,8 @@ use super::sandbox::OpenSandbox;
 use crate::host::HostError;
 
 /// How often `lives_on` polls for the old processes of a restarted container to exit.
-const ENDING_LOOKS: u32 = 20;
-const ENDING_PAUSE: Duration = Duration::from_millis(50);
+const EXIT_POLLS: u32 = 20;
+const EXIT_POLL_PERIOD: Duration = Duration::from_millis(50);
 
 /// The veth pairs on one bridge.
 #[derive(Debug, Clone)]
@@ -52,9 +52,12 @@ impl Veths {
             hairpin: request.hairpin,
             ..self.config(sandbox)
         };
+
         let attached = sandbox.lock().attach(&self.containers, &config)?;
-        let (label, mac) = (&sandbox.tag, attached.mac);
+        let label = &sandbox.tag;
+        let mac = attached.mac;
         tracing::debug!(%label, %mac, created = attached.created, "plugged in");
+
         routing.keep_families_of(&attached.addresses);
         Ok(Interface {
             name: attached.interface,
@@ -83,15 +86,16 @@ impl Veths {
 
     /// Returns the configuration of the sandbox's interface, without addresses.
     fn config(&self, sandbox: &OpenSandbox) -> AttachConfig {
-        let handle = fstat(sandbox.lock().netns()).expect("an open handle has a state");
+        let netns_stat = fstat(sandbox.lock().netns()).expect("an open handle has a state");
         let interface = &sandbox.interface;
-        let (id, spare_id) = match sandbox.tag.id().managed() {
-            Some(id) => managed_port_ids(handle.st_ino, id),
-            None => port_ids(handle.st_ino, sandbox.pid, interface),
+        let (id, fallback_id) = match sandbox.tag.id().managed() {
+            Some(id) => managed_port_ids(netns_stat.st_ino, id),
+            None => port_ids(netns_stat.st_ino, sandbox.pid, interface),
         };
+
         AttachConfig {
             id,
-            fallback_id: Some(spare_id),
+            fallback_id: Some(fallback_id),
             tag: Some(sandbox.tag.clone()),
             interface: interface.clone(),
             bridge: self.bridge.clone(),
@@ -108,7 +112,7 @@ impl Veths {
     /// Returns a warning for each route of the host that overlaps one of these IPv4 addresses.
     pub(super) fn overlaps(&self, addresses: &[Cidr]) -> Result<Vec<String>, HostError> {
         let mut warnings = Vec::new();
-        for cidr in addresses.iter().filter(|it| !it.is_ipv6()) {
+        for cidr in addresses.iter().filter(|cidr| !cidr.is_ipv6()) {
             for route in linux::network::overlap::routes_overlapping(*cidr, &self.bridge)? {
                 warnings.push(format!(
                     "address {cidr} overlaps with existing route {route} on host"
@@ -124,13 +128,14 @@ impl Veths {
         sandbox: &OpenSandbox,
         addresses: Option<Vec<Cidr>>,
     ) -> Result<Vec<Cidr>, HostError> {
-        let (interface, tag) = (&*sandbox.interface, Some(&sandbox.tag));
+        let interface = &*sandbox.interface;
+        let tag = Some(&sandbox.tag);
         let mut sandbox = sandbox.lock();
         let addresses = match addresses {
             Some(addresses) => addresses,
             None => sandbox
                 .state(interface)?
-                .map(|it| it.addresses)
+                .map(|state| state.addresses)
                 .unwrap_or_default(),
         };
         sandbox.detach(&self.containers, interface, tag, &addresses)?;
@@ -144,6 +149,7 @@ impl Veths {
         let Some(port) = port_of(id)? else {
             return Ok(Vec::new());
         };
+
         let interface = id.interface().unwrap_or(DEFAULT_INTERFACE);
         let mut addresses = Vec::new();
         // A detach also removes the rules in the namespace, if that can still be entered.
@@ -156,6 +162,7 @@ impl Veths {
                 tracing::debug!(%id, %error, "cannot detach inside the namespace");
             }
         }
+
         Netlink::open()?.delete_link(&port)?;
         Ok(addresses)
     }
@@ -195,14 +202,15 @@ impl Veths {
         let Attachment {
             port, netns, id, ..
         } = attachment;
-        let own = label.id();
+        let owner = label.id();
+
         // If the pair is created again, the host end keeps its name.
         let name = port.name.strip_prefix(PORT_PREFIX).unwrap_or(&port.name);
         let config = AttachConfig {
             id: name.to_owned(),
             fallback_id: None,
             tag: Some(label.clone()),
-            interface: own.interface().unwrap_or(DEFAULT_INTERFACE).to_owned(),
+            interface: owner.interface().unwrap_or(DEFAULT_INTERFACE).to_owned(),
             bridge: self.bridge.clone(),
             // An interface that is created again keeps what its runtime asked for.
             mac: (label.is_managed() || self.pins_macs).then_some(attachment.mac),
@@ -222,7 +230,7 @@ impl Veths {
         state
             .ok()
             .flatten()
-            .map(|s| s.addresses)
+            .map(|state| state.addresses)
             .unwrap_or_default()
     }
 
@@ -230,18 +238,20 @@ impl Veths {
     /// as gone, although the kernel may take seconds to remove its interfaces.
     pub(super) fn lives_on(&self, id: &EndpointId) -> Result<bool, HostError> {
         let ident = id.to_string();
-        let is_meant = |label: &IfaliasTag| label.ident() == ident;
-        for _ in 0..ENDING_LOOKS {
+        let is_owners = |label: &IfaliasTag| label.ident() == ident;
+        for _ in 0..EXIT_POLLS {
             // Check the tags first: finding every namespace is expensive if there are many.
-            if !tags()?.iter().any(is_meant) {
+            if !tags()?.iter().any(is_owners) {
                 return Ok(false);
             }
             let attached = self.attachments()?;
-            let mut tags = attached.iter().filter_map(|a| a.port.label.as_ref());
-            if !tags.any(is_meant) {
+            let mut tags = attached
+                .iter()
+                .filter_map(|attachment| attachment.port.label.as_ref());
+            if !tags.any(is_owners) {
                 return Ok(false);
             }
-            std::thread::sleep(ENDING_PAUSE);
+            std::thread::sleep(EXIT_POLL_PERIOD);
         }
         Ok(true)
     }
@@ -258,12 +268,16 @@ fn port_ids(inode: u64, pid: Option<u32>, interface: &str) -> (String, String) {
     if interface != DEFAULT_INTERFACE {
         let mut hasher = DefaultHasher::new();
         (inode, interface).hash(&mut hasher);
-        let own = format!("i{:06x}", hasher.finish() & 0x00ff_ffff);
-        return (own.clone(), own);
+        let hashed = format!("i{:06x}", hasher.finish() & 0x00ff_ffff);
+        return (hashed.clone(), hashed);
     }
+
     // The low 24 bits of the inode are unique among the existing namespaces.
-    let own = format!("n{:06x}", inode & 0x00ff_ffff);
-    (pid.map_or_else(|| own.clone(), |pid| pid.to_string()), own)
+    let from_inode = format!("n{:06x}", inode & 0x00ff_ffff);
+    (
+        pid.map_or_else(|| from_inode.clone(), |pid| pid.to_string()),
+        from_inode,
+    )
 }
 
 /// Like [`port_ids`], for an endpoint that a runtime added. A hexadecimal container id names it, as in Weave Net.
@@ -272,9 +286,10 @@ fn managed_port_ids(inode: u64, id: &ManagedId) -> (String, String) {
     (inode, id).hash(&mut hasher);
     let hash = hasher.finish();
     let [first, second] = [hash, hash >> 24].map(|bits| format!("i{:06x}", bits & 0x00ff_ffff));
-    let start = id.container().get(..7);
-    match start.filter(|start| start.bytes().all(|byte| byte.is_ascii_hexdigit())) {
-        Some(start) => (start.to_owned(), first),
+
+    let prefix = id.container().get(..7);
+    match prefix.filter(|prefix| prefix.bytes().all(|byte| byte.is_ascii_hexdigit())) {
+        Some(prefix) => (prefix.to_owned(), first),
         None => (first, second),
     }
 }
@@ -288,8 +303,8 @@ pub(super) fn set_tag(attachment: &Attachment, label: &IfaliasTag) -> Result<(),
 /// Returns the host end of an endpoint's interface.
 pub(super) fn port_of(id: &EndpointId) -> Result<Option<Link>, HostError> {
     let ident = id.to_string();
-    let is_meant = |link: &Link| link.label.as_ref().is_some_and(|tag| tag.ident() == ident);
-    Ok(linux::netlink::cached_links()?.into_iter().find(is_meant))
+    let is_owners = |link: &Link| link.label.as_ref().is_some_and(|tag| tag.ident() == ident);
+    Ok(linux::netlink::cached_links()?.into_iter().find(is_owners))
 }
 
 /// Lists the ifalias tags of this host's interfaces.

@@ -22,7 +22,7 @@ use crate::base::task::Tasks;
 use crate::host::HostError;
 
 /// The interval between checks of the queued requests for timeouts and callers that have gone.
-const LOOK_PERIOD: Duration = Duration::from_millis(500);
+const CHECK_PERIOD: Duration = Duration::from_millis(500);
 
 type Answer = Result<EndpointResult, AddressError>;
 
@@ -61,17 +61,17 @@ impl Workers {
     /// goes away.
     pub(super) async fn run(&self, id: &EndpointId, operation: Operation) -> Answer {
         let (reply, answer) = oneshot::channel();
-        self.tell(id, Message::Run(Arc::new(operation), reply));
+        self.send(id, Message::Run(Arc::new(operation), reply));
         answer.await.map_err(|_| HostError::Stopped)?
     }
 
     /// Sends a message to a worker, and starts one if there is none. Workers exit under the same lock, so no message is
     /// lost. The queue is unbounded because a detach must get through however many requests wait. It holds no more
     /// requests than there are callers, which the listeners limit.
-    fn tell(&self, id: &EndpointId, message: Message) {
+    fn send(&self, id: &EndpointId, message: Message) {
         let mut workers = self.lock();
         let worker = workers.entry(id.clone()).or_insert_with(|| Mailbox {
-            messages: self.begin(id),
+            messages: self.spawn_worker(id),
             has_sandbox: false,
         });
         worker.has_sandbox |=
@@ -82,8 +82,8 @@ impl Workers {
 
     /// Returns the ids of the owners whose worker holds a sandbox open.
     pub(super) fn with_sandbox(&self) -> Vec<EndpointId> {
-        let all = self.lock();
-        let holding = all.iter().filter(|(_, queue)| queue.has_sandbox);
+        let workers = self.lock();
+        let holding = workers.iter().filter(|(_, mailbox)| mailbox.has_sandbox);
         holding.map(|(id, _)| id.clone()).collect()
     }
 
@@ -100,7 +100,7 @@ impl Workers {
         }
     }
 
-    fn begin(&self, id: &EndpointId) -> mpsc::UnboundedSender<Message> {
+    fn spawn_worker(&self, id: &EndpointId) -> mpsc::UnboundedSender<Message> {
         let (sender, messages) = mpsc::unbounded_channel();
         let worker = Worker {
             endpoint: id.clone(),
@@ -108,7 +108,7 @@ impl Workers {
             messages,
             queue: WorkQueue::default(),
             operations: BTreeMap::new(),
-            next: 0,
+            next_operation_id: 0,
         };
         self.tasks.detach("addresses of a container", worker.run());
         sender
@@ -125,7 +125,7 @@ struct Worker {
     messages: mpsc::UnboundedReceiver<Message>,
     queue: WorkQueue,
     operations: BTreeMap<OperationId, PendingRequest>,
-    next: u64,
+    next_operation_id: u64,
 }
 
 /// An operation and the caller that waits for it.
@@ -148,7 +148,7 @@ impl Worker {
                 Some((id, Step::End(end))) => self.answer(id, end),
                 Some((id, step)) => self.perform(id, step).await,
                 None => match self.messages.try_recv() {
-                    Ok(message) => self.hear(message),
+                    Ok(message) => self.handle_message(message),
                     Err(_) if self.close() => return,
                     Err(_) => {}
                 },
@@ -166,11 +166,11 @@ impl Worker {
         is_idle
     }
 
-    fn hear(&mut self, message: Message) {
+    fn handle_message(&mut self, message: Message) {
         match message {
             Message::Run(operation, reply) => {
-                let id = OperationId(self.next);
-                self.next += 1;
+                let id = OperationId(self.next_operation_id);
+                self.next_operation_id += 1;
                 operation.push(id, &mut self.queue);
                 let pending = PendingRequest {
                     operation,
@@ -194,21 +194,24 @@ impl Worker {
             return;
         };
         pending.is_under_way = true;
-        let (endpoint, operation) = (self.endpoint.clone(), Arc::clone(&pending.operation));
+
+        let endpoint = self.endpoint.clone();
+        let operation = Arc::clone(&pending.operation);
         let unwanted = Notify::new();
         let steps = self.workers.steps.clone();
         let mut performing = pin!(steps.perform(&endpoint, &operation, step, &unwanted));
-        let mut is_heard = true;
+        let mut is_mailbox_open = true;
         // The interval is created outside the loop, so that messages do not reset it.
-        let mut look = tokio::time::interval(LOOK_PERIOD);
-        look.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut checks = tokio::time::interval(CHECK_PERIOD);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
         let performed = loop {
-            let waits = self
+            let waiting = self
                 .operations
                 .get_mut(&id)
                 .filter(|pending| !pending.has_hung_up);
             let hung_up = async {
-                match waits {
+                match waiting {
                     Some(pending) => {
                         pending.reply.closed().await;
                         pending.has_hung_up = true;
@@ -218,18 +221,19 @@ impl Worker {
             };
             tokio::select! {
                 performed = &mut performing => break performed,
-                message = self.messages.recv(), if is_heard => match message {
-                    Some(message) => self.hear(message),
-                    None => is_heard = false,
+                message = self.messages.recv(), if is_mailbox_open => match message {
+                    Some(message) => self.handle_message(message),
+                    None => is_mailbox_open = false,
                 },
                 () = hung_up => self.queue.handle_hang_up(id),
-                _ = look.tick() => self.give_up_late(),
+                _ = checks.tick() => self.cancel_abandoned(),
             }
             self.answer_dropped();
             if self.queue.is_unwanted() {
                 unwanted.notify_one();
             }
         };
+
         if let Some(pending) = self.operations.get_mut(&id) {
             pending.warnings.extend(performed.warnings);
             pending.interface = performed.interface;
@@ -239,7 +243,7 @@ impl Worker {
     }
 
     /// Cancels the queued requests whose caller has gone, or whose wait for an address has timed out.
-    fn give_up_late(&mut self) {
+    fn cancel_abandoned(&mut self) {
         for (id, pending) in &mut self.operations {
             let is_late =
                 pending.operation.has_timeout() && clock::now() - pending.since >= PATIENCE;
@@ -265,6 +269,7 @@ impl Worker {
             // This is logged for any caller, and even if the caller has gone.
             pending.operation.log(&self.endpoint, cidrs);
         }
+
         let answer = match end {
             End::Done(cidrs) => Ok(EndpointResult {
                 interface: pending.interface,

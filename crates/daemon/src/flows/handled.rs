@@ -38,12 +38,12 @@ impl Handled {
             return;
         }
 
-        let of_client = self.items_by_client.get(&tuple.0).copied().unwrap_or(0);
-        if of_client >= CLIENT_ITEMS_MAX || self.items.len() >= ITEMS_MAX {
+        let client_items = self.items_by_client.get(&tuple.0).copied().unwrap_or(0);
+        if client_items >= CLIENT_ITEMS_MAX || self.items.len() >= ITEMS_MAX {
             self.has_overflowed = true;
             return;
         }
-        self.items_by_client.insert(tuple.0, of_client + 1);
+        self.items_by_client.insert(tuple.0, client_items + 1);
         self.items.insert(
             item,
             Increment {

@@ -81,16 +81,25 @@ impl Reader {
 
     fn try_read(&mut self, directory: &Mutex<Directory>, dns: &[SocketAddr]) -> Result<(), String> {
         let unreadable = |error| format!("cannot read the counters of flows: {error}");
-        let (script, handle) = self.state.loaded.as_ref().map(|it| (&it.0, it.1)).unzip();
+        let (script, handle) = self
+            .state
+            .loaded
+            .as_ref()
+            .map(|(script, handle)| (script, *handle))
+            .unzip();
         let is_intact =
             handle == Some(flow_table::handle().map_err(unreadable)?) && flow_table::is_loaded();
-        let (was_loaded, is_current) = (script.is_some(), script == Some(&self.script));
+        let was_loaded = script.is_some();
+        let is_current = script == Some(&self.script);
+
         if is_intact {
             let change = self.take_change().map_err(unreadable)?;
-            let parties = |it: &Increment| {
-                let Tuple(client, server, _, port) = it.tuple;
+            let parties = |increment: &Increment| {
+                let Tuple(client, server, _, port) = increment.tuple;
                 let is_query = dns.contains(&(server, port).into());
-                (!is_query).then(|| locked(directory).parties([client, server], it.mac, it.at))
+                (!is_query).then(|| {
+                    locked(directory).parties([client, server], increment.mac, increment.at)
+                })
             };
             self.state
                 .ledger
@@ -99,9 +108,11 @@ impl Reader {
         } else if was_loaded {
             tracing::warn!("another program changed the table that counts flows; restoring it");
         }
+
         if is_intact && is_current {
             return Ok(());
         }
+
         self.state.loaded = None;
         flow_table::load(&self.script)
             .map_err(|error| format!("cannot load the table that counts flows: {error}"))?;
@@ -109,6 +120,7 @@ impl Reader {
             self.script.clone(),
             flow_table::handle().map_err(unreadable)?,
         ));
+
         if !is_intact {
             self.state.ledger.mark_gap(clock::since_boot());
         }
@@ -122,16 +134,18 @@ impl Reader {
     fn take_change(&mut self) -> io::Result<Change> {
         let mut change = Change::default();
         for (counter, increments) in Counter::ALL.into_iter().zip(&mut self.state.increments) {
-            let (reading, now) = (flow_table::read(counter)?, clock::since_boot());
+            let reading = flow_table::read(counter)?;
+            let now = clock::since_boot();
             if reading.elements.len() >= ELEMENTS_MAX {
                 self.state.ledger.mark_gap(now);
             }
-            *match counter {
-                Counter::Bytes => &mut change.bytes,
-                Counter::Passed => &mut change.passed,
-                Counter::Audited => &mut change.audited,
-                Counter::Blocked => &mut change.blocked,
-            } = increments.update(reading.table, &reading.elements, now);
+            let counted = increments.update(reading.table, &reading.elements, now);
+            match counter {
+                Counter::Bytes => change.bytes = counted,
+                Counter::Passed => change.passed = counted,
+                Counter::Audited => change.audited = counted,
+                Counter::Blocked => change.blocked = counted,
+            }
         }
         Ok(change)
     }
@@ -153,6 +167,7 @@ impl Reader {
             state: &self.state,
             directory,
         };
+
         let mut options = OpenOptions::new();
         let file = options
             .write(true)

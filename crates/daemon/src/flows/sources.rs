@@ -37,8 +37,14 @@ impl Sources {
             end.kind = Kind::Pod;
             end.name = format!("{}/{}", pod.namespace, pod.name);
         }
-        if let Some((name, labels)) = self.runtimes.iter().find_map(|it| it.pod_of(&entry.id)) {
-            (end.kind, end.name, end.labels) = (Kind::Pod, name, labels);
+        if let Some((name, labels)) = self
+            .runtimes
+            .iter()
+            .find_map(|runtime| runtime.pod_of(&entry.id))
+        {
+            end.kind = Kind::Pod;
+            end.name = name;
+            end.labels = labels;
         }
 
         let holders = entry
@@ -62,10 +68,14 @@ impl Flows {
             return;
         };
         // An older listing must not follow a newer one.
-        let _turn = locked(&self.listing);
+        let _listing = locked(&self.listing);
         if let Some(entries) = sources.endpoints.entries() {
-            let containers = entries.values().filter(|it| it.id != EndpointId::Bridge);
-            let holders = containers.flat_map(|it| sources.holders_of(it)).collect();
+            let containers = entries
+                .values()
+                .filter(|entry| entry.id != EndpointId::Bridge);
+            let holders = containers
+                .flat_map(|entry| sources.holders_of(entry))
+                .collect();
             if locked(&self.directory).set_holders(holders, clock::since_boot()) {
                 self.has_ended.notify_one();
             }
@@ -81,11 +91,11 @@ impl Flows {
     /// Keeps the holders current, so that a container which lives for a moment has its name too.
     pub(super) async fn follow_endpoints(self: Arc<Self>, mut changes: Changes) {
         loop {
-            // After missed changes, a listing is right all the same.
+            // Missed changes do no harm, because the whole table is read again.
             let _ = changes.next().await;
             changes.skip_pending();
-            let own = Arc::clone(&self);
-            task::run_blocking(move || own.update_holders()).await;
+            let this = Arc::clone(&self);
+            task::run_blocking(move || this.update_holders()).await;
         }
     }
 
@@ -96,15 +106,16 @@ impl Flows {
         mut next: NamesReader,
     ) -> NamesReader {
         self.apply_names(known);
-        let own = Arc::clone(self);
+        let this = Arc::clone(self);
         Box::new(move |changes| {
-            own.apply_names(&changes);
+            this.apply_names(&changes);
             next(changes);
         })
     }
 
     fn apply_names(&self, changes: &[ZoneChange]) {
-        let (mut directory, now) = (locked(&self.directory), clock::since_boot());
+        let mut directory = locked(&self.directory);
+        let now = clock::since_boot();
         for change in changes {
             let Some(record) = change.live_record() else {
                 continue;

@@ -19,7 +19,7 @@ use crate::cluster::driver::Handle;
 const PERIOD: Duration = Duration::from_secs(5);
 
 /// How long a departed peer's address keeps its priority over unknown sources in the accept queue.
-const MEMORY: Duration = Duration::from_secs(3600);
+const PEER_RETENTION: Duration = Duration::from_secs(3600);
 
 /// The host's bridges, and those of them that the previous update saw too.
 pub(crate) type HostBridges = [BTreeSet<String>; 2];
@@ -46,40 +46,46 @@ pub(crate) fn follow(
 ) {
     tasks.detach("host checks", keep_checking(host.clone()));
     tasks.detach("surroundings", async move {
-        let (mut met, mut previous) = (BTreeMap::new(), None);
+        let mut last_seen = BTreeMap::new();
+        let mut previous = None;
         loop {
             let Ok(counts) = node.counts().await else {
                 return;
             };
+
             let now = clock::now();
             let known = counts.sure.union(&counts.told);
-            met.extend(known.map(|ip| (*ip, now)));
-            met.retain(|_, seen| now - *seen < MEMORY);
-            peers.send_replace(met.keys().copied().collect());
+            last_seen.extend(known.map(|ip| (*ip, now)));
+            last_seen.retain(|_, seen| now - *seen < PEER_RETENTION);
+            peers.send_replace(last_seen.keys().copied().collect());
+
             let Ok(present) = host.call(|host| Ok(host.bridges.clone())).await else {
                 return;
             };
             // Docker creates a bridge before it lists the network, so a bridge counts as examined in its second round.
             let examined = &present & previous.as_ref().unwrap_or(&present);
-            let mut engine_bridges = BTreeSet::new();
+
+            let mut runtime_bridges = BTreeSet::new();
             for runtime in &mut runtimes {
-                engine_bridges
+                runtime_bridges
                     .append(&mut runtime.bridges([present.clone(), examined.clone()]).await);
             }
             previous = Some(present);
-            let surroundings = FirewallInputs {
+
+            let inputs = FirewallInputs {
                 peers: counts.addresses.clone(),
                 confirmed_peers: counts.sure.clone(),
-                docker_bridges: engine_bridges,
+                docker_bridges: runtime_bridges,
                 examined_bridges: (!runtimes.is_empty()).then_some(examined),
             };
-            let told = host.call(move |host| {
-                host.set_surroundings(surroundings);
+            let updated = host.call(move |host| {
+                host.set_firewall_inputs(inputs);
                 Ok(())
             });
-            if told.await.is_err() {
+            if updated.await.is_err() {
                 return;
             }
+
             tokio::time::sleep(PERIOD).await;
         }
     });
@@ -98,7 +104,9 @@ async fn keep_checking(host: HostHandle) {
         let Ok(addresses) = addresses.await else {
             return;
         };
-        let (bridge, results) = (host.bridge.clone(), host.checked.clone());
+
+        let bridge = host.bridge.clone();
+        let results = host.checked.clone();
         checks = task::run_blocking(move || {
             results.set(checks.run(&bridge, addresses));
             checks

@@ -24,6 +24,7 @@ impl Host {
         else {
             return Ok(());
         };
+
         let overlap = HostError::PrefixOverlaps { prefix, route };
         if self.last_prefix()? != Some(prefix) {
             return Err(overlap);
@@ -40,17 +41,18 @@ impl Host {
 
     fn last_prefix(&self) -> Result<Option<Ipv6Prefix>, HostError> {
         let text: Option<String> = self.store.get(LAST_PREFIX)?;
-        Ok(text.and_then(|it| it.parse().ok()))
+        Ok(text.and_then(|text| text.parse().ok()))
     }
 
-    /// Removes the addresses of the last prefix that are no longer wanted, and records the present one.
+    /// Removes the addresses of the last prefix that are no longer wanted, and records the current one.
     pub(super) fn adopt_prefix(&self) -> Result<(), HostError> {
-        let (last, present) = (self.last_prefix()?, self.families.configured.prefix());
+        let last = self.last_prefix()?;
+        let current = self.families.configured.prefix();
         self.remove_stale_addresses(last)?;
-        if last != present {
+        if last != current {
             self.store.put_eventually(
                 LAST_PREFIX,
-                &present.map(|it| it.to_string()).unwrap_or_default(),
+                &current.map(|prefix| prefix.to_string()).unwrap_or_default(),
             );
         }
         Ok(())
@@ -61,11 +63,16 @@ impl Host {
         &self,
         prefix: Option<Ipv6Prefix>,
     ) -> Result<(), HostError> {
-        let (Some(prefix), bridge) = (prefix, &self.desired.bridge.name) else {
+        let Some(prefix) = prefix else {
             return Ok(());
         };
+
+        let bridge = &self.desired.bridge.name;
         for cidr in linux::network::expose::ipv6_addresses(bridge)? {
-            let is_link_local = matches!(cidr.address(), IpAddr::V6(it) if Ipv6Prefix::of(it) == Ipv6Prefix::of(LINK_LOCAL));
+            let is_link_local = match cidr.address() {
+                IpAddr::V6(address) => Ipv6Prefix::of(address) == Ipv6Prefix::of(LINK_LOCAL),
+                IpAddr::V4(_) => false,
+            };
             if (is_link_local || prefix.ipv4_cidr(cidr).is_some())
                 && !self.desired.exposed.contains_key(&cidr)
             {
@@ -85,6 +92,7 @@ impl Host {
                     && linux::system::sysctl::has_ipv6("default");
             self.families.set_ipv6_off(!is_on);
         }
+
         self.kernel.ipv6_prefix = self.families.bridge_prefix();
         self.desired.exposed = with_derived(&self.exposed, self.kernel.ipv6_prefix);
     }
@@ -93,6 +101,7 @@ impl Host {
     pub(super) fn add_derived_addresses(&mut self) {
         let before = std::mem::take(&mut self.desired.exposed);
         self.derive_addresses();
+
         let is_new = |cidr: &&Cidr| !before.contains_key(cidr) && !self.exposed.contains_key(cidr);
         for cidr in self.desired.exposed.keys().filter(is_new) {
             if let Err(error) = linux::network::expose::expose(&self.desired.bridge.name, *cidr) {
@@ -102,16 +111,16 @@ impl Host {
     }
 
     pub(super) fn ipv6_condition(&self) -> Option<Condition> {
-        let prefix = self
-            .families
-            .configured
-            .prefix()
-            .filter(|_| self.families.is_ipv6_off())?;
+        let prefix = self.families.configured.prefix()?;
+        if !self.families.is_ipv6_off() {
+            return None;
+        }
+
         let bridge = &self.desired.bridge.name;
-        let what = format!(
+        let message = format!(
             "IPv6 is off in the kernel or on the bridge {bridge}, so this host gives out no addresses from {prefix}"
         );
-        Some(Condition::new(Kind::Ipv6Unavailable, what))
+        Some(Condition::new(Kind::Ipv6Unavailable, message))
     }
 }
 
@@ -130,10 +139,15 @@ fn with_derived(
             ipv4.clone()
                 .map(|(cidr, masquerade)| (prefix.cidr(cidr), masquerade)),
         );
+
         let link_local = ipv4
             .map(|(cidr, _)| Ipv6Prefix::of(LINK_LOCAL).address(cidr.address()))
             .next();
-        all.extend(link_local.and_then(|it| Some((Cidr::new(it.into(), 64)?, false))));
+        if let Some(address) = link_local
+            && let Some(cidr) = Cidr::new(address.into(), 64)
+        {
+            all.insert(cidr, false);
+        }
     }
     all
 }

@@ -13,7 +13,7 @@ use crate::base::clock;
 use crate::base::task::Tasks;
 
 /// How long notifications from unrelated namespaces are batched: a container's thousands of addresses arrive one by one.
-const GATHER: Duration = Duration::from_millis(20);
+const BATCH_DELAY: Duration = Duration::from_millis(20);
 
 /// Starts a thread that watches for external changes to the host's network configuration and has them repaired.
 pub fn watch(host: HostHandle, plane: Arc<Plane>, tasks: &Tasks) -> io::Result<()> {
@@ -22,11 +22,11 @@ pub fn watch(host: HostHandle, plane: Arc<Plane>, tasks: &Tasks) -> io::Result<(
     let firewall = Watch::firewall().ok();
     tasks.thread("host watch", move || {
         // The loop ends only when the host thread exits, which has been reported already.
-        let _ = keep_looking(&host, &plane, &links, firewall.as_ref());
+        let _ = reconcile_loop(&host, &plane, &links, firewall.as_ref());
     })
 }
 
-fn keep_looking(
+fn reconcile_loop(
     host: &HostHandle,
     plane: &Arc<Plane>,
     links: &Watch,
@@ -35,29 +35,31 @@ fn keep_looking(
     let containers = host.containers();
     if firewall.is_some() {
         host.call_and_wait(|host| {
-            host.expect_news_of_firewall();
+            host.expect_firewall_notifications();
             Ok(())
         })?;
     }
+
     let mut due = look(host, plane)?;
     loop {
-        let patience = due.saturating_duration_since(clock::now());
-        let heard = hear(wait(links, firewall, patience), containers);
-        if heard.is_anything() {
-            due = host.call_and_wait(move |host| Ok(host.hear(heard)))?;
+        let timeout = due.saturating_duration_since(clock::now());
+        let summary = summarise(wait(links, firewall, timeout), containers);
+        if summary.is_relevant() {
+            due = host.call_and_wait(move |host| Ok(host.handle_notifications(summary)))?;
             // Debounce: handle the notifications that follow immediately in the same pass.
             while let Some(left) = due.checked_duration_since(clock::now()) {
                 // Hairpin mode causes a broadcast storm, so its report does not wait for the pass.
                 plane.check_hairpin();
-                std::thread::sleep(left.min(GATHER));
+                std::thread::sleep(left.min(BATCH_DELAY));
             }
-            let heard = hear(wait(links, firewall, Duration::ZERO), containers);
-            if heard.rules || heard.is_incomplete {
-                host.call_and_wait(move |host| Ok(host.hear(heard)))?;
+
+            let summary = summarise(wait(links, firewall, Duration::ZERO), containers);
+            if summary.rules || summary.is_incomplete {
+                host.call_and_wait(move |host| Ok(host.handle_notifications(summary)))?;
             }
         } else if clock::now() < due {
             // The change was in an unrelated namespace, where more may follow.
-            std::thread::sleep(GATHER);
+            std::thread::sleep(BATCH_DELAY);
             continue;
         }
         due = look(host, plane)?;
@@ -77,13 +79,13 @@ fn look(host: &HostHandle, plane: &Arc<Plane>) -> Result<Instant, HostError> {
 
 /// Waits for interface and firewall notifications.
 fn wait(links: &Watch, firewall: Option<&Watch>, at_most: Duration) -> [Notifications; 2] {
-    let told = match firewall {
+    let received = match firewall {
         Some(firewall) => Watch::wait_for_any([links, firewall], at_most),
         None => links
             .wait(at_most)
-            .map(|news| [news, Notifications::default()]),
+            .map(|notifications| [notifications, Notifications::default()]),
     };
-    told.unwrap_or_else(|error| {
+    received.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot monitor the host's network configuration");
         std::thread::sleep(at_most);
         [Notifications::default(), Notifications::default()]
@@ -92,7 +94,7 @@ fn wait(links: &Watch, firewall: Option<&Watch>, at_most: Duration) -> [Notifica
 
 /// A summary of which notifications arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Heard {
+pub(super) struct NotificationSummary {
     /// An interface of the host changed, or something inside an attached container.
     links: bool,
     /// The firewall changed.
@@ -101,19 +103,19 @@ pub(super) struct Heard {
     pub(super) is_incomplete: bool,
 }
 
-impl Heard {
-    const fn is_anything(self) -> bool {
+impl NotificationSummary {
+    const fn is_relevant(self) -> bool {
         self.links || self.rules || self.is_incomplete
     }
 }
 
 /// Summarises notifications, and marks each attached container that changed for a check.
-fn hear([links, rules]: [Notifications; 2], containers: &Containers) -> Heard {
+fn summarise([links, rules]: [Notifications; 2], containers: &Containers) -> NotificationSummary {
     let mut is_inside = false;
     for &netns_id in links.other_netns_ids.union(&rules.other_netns_ids) {
         is_inside |= containers.invalidate(netns_id);
     }
-    Heard {
+    NotificationSummary {
         links: links.in_own_netns || is_inside,
         rules: rules.in_own_netns,
         is_incomplete: links.overflowed || rules.overflowed,
@@ -131,19 +133,19 @@ mod tests {
             other_netns_ids: [4].into(),
             ..Notifications::default()
         };
-        assert!(!hear([elsewhere.clone(), elsewhere], &containers).is_anything());
+        assert!(!summarise([elsewhere.clone(), elsewhere], &containers).is_relevant());
         let here = Notifications {
             in_own_netns: true,
             ..Notifications::default()
         };
-        let heard = hear([here.clone(), Notifications::default()], &containers);
-        assert!(heard.links && !heard.rules);
-        let heard = hear([Notifications::default(), here], &containers);
-        assert!(heard.rules && !heard.links);
+        let summary = summarise([here.clone(), Notifications::default()], &containers);
+        assert!(summary.links && !summary.rules);
+        let summary = summarise([Notifications::default(), here], &containers);
+        assert!(summary.rules && !summary.links);
         let lost = Notifications {
             overflowed: true,
             ..Notifications::default()
         };
-        assert!(hear([lost, Notifications::default()], &containers).is_incomplete);
+        assert!(summarise([lost, Notifications::default()], &containers).is_incomplete);
     }
 }

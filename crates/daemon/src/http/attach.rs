@@ -67,17 +67,20 @@ async fn attach(State(app): Shared, body: Body<AttachRequest>) -> Answer<Address
         },
         ..request(&app, &body.addresses, body.wait)?
     };
+
     if let Some(entries) = &body.hosts {
         check_hosts(&body.target, entries)?;
     }
+
     let target = locate(&app, &body.target, body.interface).await?;
     let mut added = app.endpoints.add(&target, request).await?;
     if let Some(entries) = body.hosts {
         let written = app.endpoints.write_hosts(&target, entries).await;
-        added
-            .warnings
-            .extend(written.err().map(|error| error.to_string()));
+        if let Err(error) = written {
+            added.warnings.push(error.to_string());
+        }
     }
+
     Ok(answer(added))
 }
 
@@ -124,6 +127,7 @@ async fn claim(State(app): Shared, body: Body<ClaimRequest>) -> Answer<Addresses
     if !app.endpoints.is_allocating().await? {
         return Err(AddressError::NotEnabled.into());
     }
+
     let target = locate(&app, &body.target, None).await?;
     Ok(answer(app.endpoints.claim(&target, addresses, wait).await?))
 }
@@ -134,6 +138,7 @@ async fn expose(State(app): Shared, body: Body<ExposeRequest>) -> Answer<Address
         aliases: Vec::from_iter(body.hostname),
         ..request(&app, &body.addresses, body.wait)?
     };
+
     let exposed = app.endpoints.expose(request, body.masquerade).await?;
     let families = app
         .endpoints
@@ -166,6 +171,7 @@ async fn expose_allocated(
         let error = format!("unable to parse ip addr: invalid CIDR address: {text_form}");
         return failure(400, &error);
     };
+
     let mut skip_nat = false;
     if let Some((_, value)) = query.iter().find(|(name, _)| name == "skipNAT") {
         skip_nat = match value.as_str() {
@@ -179,6 +185,7 @@ async fn expose_allocated(
             }
         };
     }
+
     match app.endpoints.expose_allocated(cidr, !skip_nat).await {
         Ok(addresses) => {
             tracing::info!(%addresses, "exposed");
@@ -211,6 +218,7 @@ async fn ps(
         };
         wanted.push((value.clone(), netns_id));
     }
+
     let mut listed = Vec::new();
     if list_expose {
         let (mac, addresses) = app.endpoints.bridge().await?;
@@ -221,12 +229,17 @@ async fn ps(
             addresses: texts(&addresses),
         });
     }
-    let all = app.endpoints.list().await?;
+
+    let endpoints = app.endpoints.list().await?;
     if query.is_empty() {
-        listed.extend(all.iter().map(|endpoint| entry(endpoint, None)));
+        listed.extend(endpoints.iter().map(|endpoint| entry(endpoint, None)));
     }
     for (text, netns_id) in wanted {
-        let found = netns_id.and_then(|id| all.iter().find(|it| it.netns_id == Some(id)));
+        let found = netns_id.and_then(|id| {
+            endpoints
+                .iter()
+                .find(|endpoint| endpoint.netns_id == Some(id))
+        });
         listed.push(match found {
             Some(endpoint) => entry(endpoint, Some(&text)),
             None => Attachment {
@@ -237,9 +250,11 @@ async fn ps(
             },
         });
     }
+
     if wants_names {
         // The list matters more than the names.
-        let _ = tokio::time::timeout(NAMES_TIME_MAX, add_names(&app, &all, &mut listed)).await;
+        let _ =
+            tokio::time::timeout(NAMES_TIME_MAX, add_names(&app, &endpoints, &mut listed)).await;
     }
     Ok(Json(listed))
 }
@@ -256,8 +271,11 @@ fn ps_target(kind: &str, value: &str) -> Result<v1::Target, Refusal> {
     }
 }
 
-async fn add_names(app: &Api, all: &[Endpoint], listed: &mut [Attachment]) {
-    for endpoint in all.iter().filter(|endpoint| is_libnetwork(&endpoint.tag)) {
+async fn add_names(app: &Api, endpoints: &[Endpoint], listed: &mut [Attachment]) {
+    for endpoint in endpoints
+        .iter()
+        .filter(|endpoint| is_libnetwork(&endpoint.tag))
+    {
         let mac = endpoint.interface.mac.to_string();
         if let Some(entry) = listed.iter_mut().find(|entry| entry.mac == mac) {
             entry.name = app.endpoints.name_of(endpoint.tag.called()).await;
@@ -307,16 +325,17 @@ fn parse_addresses(app: &Api, texts: &[String]) -> Result<Vec<Wanted>, Refusal> 
     if texts.len() > ADDRESSES_MAX {
         return Err(Refusal::bad(format!("more than {ADDRESSES_MAX} addresses")));
     }
-    let (prefix, mut all) = (app.endpoints.families().configured.prefix(), Vec::new());
+    let prefix = app.endpoints.families().configured.prefix();
+    let mut parsed = Vec::new();
     for text in texts {
         let wanted =
             Wanted::parse(text, prefix).map_err(|error| Refusal::bad(error.to_string()))?;
         // An address may be named in both families.
-        if prefix.is_none() || !all.contains(&wanted) {
-            all.push(wanted);
+        if prefix.is_none() || !parsed.contains(&wanted) {
+            parsed.push(wanted);
         }
     }
-    Ok(all)
+    Ok(parsed)
 }
 
 fn answer(result: EndpointResult) -> Json<Addresses> {

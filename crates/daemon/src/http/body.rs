@@ -28,9 +28,13 @@ static BUDGET: Semaphore = Semaphore::const_new(16 << 20);
 pub(crate) async fn read(request: Request, next: Next) -> Response {
     let (parts, body) = request.into_parts();
     let declared = body.size_hint().upper().unwrap_or_else(|| BYTES_MAX.into());
-    let Some(size) = u32::try_from(declared).ok().filter(|it| *it <= BYTES_MAX) else {
+    let Some(size) = u32::try_from(declared)
+        .ok()
+        .filter(|size| *size <= BYTES_MAX)
+    else {
         return failure(413, &TOO_LARGE);
     };
+
     let charge = if size > SMALL_BYTES_MAX { size } else { 0 };
     let Ok(Ok(mut share)) = timeout(TIME_MAX, BUDGET.acquire_many(charge)).await else {
         return failure(
@@ -38,6 +42,7 @@ pub(crate) async fn read(request: Request, next: Next) -> Response {
             &"too many large requests are in progress: try again later",
         );
     };
+
     match timeout(TIME_MAX, axum::body::to_bytes(body, BYTES_MAX as usize)).await {
         Ok(Ok(bytes)) => {
             // A chunked body was charged the maximum.

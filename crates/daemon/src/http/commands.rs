@@ -13,7 +13,7 @@ use axum::serve::Listener;
 use tokio::sync::{OwnedRwLockReadGuard, RwLock, RwLockWriteGuard, watch};
 
 /// How long a handover waits for running requests. Some wait without limit, such as `attach --wait`.
-const FINISHING_MAX: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The requests that change something.
 #[derive(Default)]
@@ -31,7 +31,7 @@ impl Commands {
     pub(crate) async fn pause(&self) -> RwLockWriteGuard<'_, ()> {
         let paused = self.entrance.write().await;
         self.is_pausing.send_replace(true);
-        if tokio::time::timeout(FINISHING_MAX, self.running.write())
+        if tokio::time::timeout(DRAIN_TIMEOUT, self.running.write())
             .await
             .is_err()
         {

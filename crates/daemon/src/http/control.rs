@@ -74,8 +74,9 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
     }
     if is_open(&request) {
         // No open route takes a body, so it is not read.
-        return counted(next.run(request.map(|_| Body::empty())).await).await;
+        return charge_to_budget(next.run(request.map(|_| Body::empty())).await).await;
     }
+
     let error = "permission denied: only root on this host may do this";
     let hint = Kind::ControlDenied.remedy();
     if request.uri().path().starts_with("/v1/") {
@@ -93,7 +94,7 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
 static UNREAD: Semaphore = Semaphore::const_new(64 << 10);
 
 /// Charges a response to the `UNREAD` budget, or returns 503 if that is exhausted.
-async fn counted(answer: Response) -> Response {
+async fn charge_to_budget(answer: Response) -> Response {
     let (head, body) = answer.into_parts();
     // None of these responses is streamed.
     let Ok(bytes) = axum::body::to_bytes(body, usize::MAX).await else {
@@ -101,11 +102,11 @@ async fn counted(answer: Response) -> Response {
     };
     let kib = u32::try_from(bytes.len() / 1024 + 1).unwrap_or(u32::MAX);
     match UNREAD.try_acquire_many(kib) {
-        Ok(room) => Response::from_parts(head, Body::from(budgeted(bytes, room))),
+        Ok(permit) => Response::from_parts(head, Body::from(budgeted(bytes, permit))),
         Err(_) => {
-            let words =
+            let message =
                 "too many responses are waiting to be read by other clients: try again later\n";
-            (StatusCode::SERVICE_UNAVAILABLE, words).into_response()
+            (StatusCode::SERVICE_UNAVAILABLE, message).into_response()
         }
     }
 }
@@ -115,6 +116,7 @@ fn is_open(request: &Request) -> bool {
     if request.method() == Method::GET && (path == "/" || path.split('/').nth(1) == Some("ui")) {
         return true;
     }
+
     let path = request.extensions().get::<MatchedPath>();
     let path = path.map_or("", MatchedPath::as_str);
     let is_template = path == REPORT && request.uri().query().is_some();

@@ -22,11 +22,13 @@ pub(super) async fn receive(
     stream: UnixStream,
 ) -> io::Result<(impl AsyncRead + AsyncWrite + Unpin + Send + use<>, Passed)> {
     let receive = || {
-        let mut room = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
-        let (mut control, mut byte) = (RecvAncillaryBuffer::new(&mut room), vec![0]);
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(1))];
+        let mut control = RecvAncillaryBuffer::new(&mut space);
+        let mut byte = vec![0];
         let buffers = &mut [IoSliceMut::new(&mut byte)];
         let received = recvmsg(&stream, buffers, &mut control, RecvFlags::CMSG_CLOEXEC)?;
         byte.truncate(received.bytes);
+
         let first = control.drain().find_map(|message| {
             let RecvAncillaryMessage::ScmRights(mut descriptors) = message else {
                 return None;
@@ -35,6 +37,7 @@ pub(super) async fn receive(
         });
         Ok((Cursor::new(byte), Passed(first.map(Arc::new))))
     };
+
     let (byte, passed) = stream.async_io(Interest::READABLE, receive).await?;
     let (rest, writer) = stream.into_split();
     Ok((tokio::io::join(byte.chain(rest), writer), passed))

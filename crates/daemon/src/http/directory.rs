@@ -59,7 +59,7 @@ async fn answer(State(socket): State<Arc<Socket>>, method: Method, uri: Uri) -> 
 }
 
 impl Socket {
-    /// The error has a status, and the rest of a sentence about the socket.
+    /// The error is a status and the rest of a sentence that begins with "Weft's directory socket".
     async fn serve(
         &self,
         request: Request<'_>,

@@ -79,6 +79,7 @@ async fn add_endpoint(
             descriptor,
         })
     });
+
     let added = match sandbox {
         Some(sandbox) if !body.addresses_only => {
             let pod = body.pod.as_ref();
@@ -109,6 +110,7 @@ async fn add_endpoint(
             added => added?,
         },
     };
+
     Ok(Json(v1::Endpoint {
         pod: body.pod,
         ..answer(app, &id, added)
@@ -137,6 +139,7 @@ async fn check(
     });
     let checked = app.endpoints.check(&id, sandbox);
     let checked = measured(&app, (id.runtime(), Operation::Check), checked).await?;
+
     let without_interface = || v1::Endpoint {
         owner: id.to_string(),
         addresses: texts(&checked.allocated),
@@ -144,8 +147,9 @@ async fn check(
     };
     let mut endpoint = checked.endpoint.map_or_else(without_interface, describe);
     endpoint.pod = checked.record.pod;
+
     let routes = checked.routes.into_iter();
-    let routes = routes.map(|it| route(&StaticRoute::new(it.destination, it.gateway)));
+    let routes = routes.map(|found| route(&StaticRoute::new(found.destination, found.gateway)));
     Ok(Json(Checked {
         endpoint,
         problems: checked.problems,
@@ -181,8 +185,10 @@ async fn collect_garbage(State(app): Shared, body: Body<GcRequest>) -> Answer<Co
         .iter()
         .map(|kept| ManagedId::new(&runtime, &network, &kept.container, &kept.interface));
     let keep = keep.collect::<Result<_, _>>()?;
+
     let collected = app.endpoints.collect_garbage(&runtime, &network, &keep);
     let collected = measured(&app, (&runtime, Operation::CollectGarbage), collected).await?;
+
     let errors = collected
         .failed
         .iter()
@@ -226,7 +232,10 @@ fn parse_id(id: &v1::Id) -> Result<ManagedId, Refusal> {
 }
 
 fn answer(app: &Api, id: &ManagedId, result: EndpointResult) -> v1::Endpoint {
-    let routing = result.interface.as_ref().map(|it| it.routing.clone());
+    let routing = result
+        .interface
+        .as_ref()
+        .map(|interface| interface.routing.clone());
     let routing = routing.unwrap_or_default();
     let dns = routing.dns_server.zip(app.dns.as_ref());
     v1::Endpoint {

@@ -83,7 +83,7 @@ impl Api {
     }
 
     /// Returns the response to a malformed request: 400, or 404 if allocation is off.
-    async fn misunderstood(&self, error: String) -> Response {
+    async fn malformed(&self, error: String) -> Response {
         match self.endpoints.is_allocating().await {
             Ok(false) => not_found().await,
             Ok(true) | Err(_) => failure(400, &error),
@@ -93,7 +93,7 @@ impl Api {
     async fn subnet(&self, ip: &str, len: &str) -> Result<Subnet, Response> {
         match format!("{ip}/{len}").parse() {
             Ok(subnet) => Ok(subnet),
-            Err(error) => Err(self.misunderstood(error.to_string()).await),
+            Err(error) => Err(self.malformed(error.to_string()).await),
         }
     }
 }
@@ -198,6 +198,7 @@ async fn allocate_for(
     if options.check_alive && app.endpoints.has_ended(&ident).await {
         return Ok(cancelled());
     }
+
     let id = EndpointId::parse(&ident);
     let request = Allocate {
         ident,
@@ -220,12 +221,13 @@ async fn claim(
     let claim = async {
         let cidr: Ipv4Cidr = match format!("{ip}/{len}").parse() {
             Ok(cidr) => cidr,
-            Err(error) => return Err(app.misunderstood(error.to_string()).await),
+            Err(error) => return Err(app.malformed(error.to_string()).await),
         };
         let options = Options::parse(&uri, &body).map_err(|error| failure(400, &error))?;
         if options.check_alive && app.endpoints.has_ended(&ident).await {
             return Ok(cancelled());
         }
+
         let kept = options.no_error_on_unknown.then(|| ipam::Keep {
             ident: ident.clone(),
             cidr,
@@ -239,12 +241,14 @@ async fn claim(
             no_error_on_unknown: options.no_error_on_unknown,
             wait: options.wait,
         };
+
         let claimed = app.endpoints.ask(request).await;
         // The caller uses the address although its owner may be unknown, so a conflict must show in the status.
         if let (Ok(()), Some(kept)) = (&claimed, kept) {
             // This is refused only if the address already has an owner on this host.
             let _ = app.endpoints.ask(kept).await;
         }
+
         app.endpoints.note_allocated(&id).await;
         match claimed {
             Ok(()) => Ok(StatusCode::NO_CONTENT.into_response()),
@@ -286,6 +290,7 @@ async fn look_up_for(
             cidrs.extend(app.ask(Lookup { ident, subnet }).await?);
         }
     }
+
     let texts: Vec<String> = cidrs.iter().map(ToString::to_string).collect();
     Ok(text(StatusCode::OK, texts.join(" ")))
 }
@@ -314,7 +319,7 @@ impl From<Holding> for Owner {
 async fn list(State(app): Shared) -> Response {
     // Any client may ask, and each request gets its own copy of all addresses.
     static LISTS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
-    let _turn = LISTS.acquire().await;
+    let _permit = LISTS.acquire().await;
     let list = async {
         let holdings = app.ask(List).await?;
         let owners: Vec<Owner> = holdings.into_iter().map(Owner::from).collect();
@@ -331,7 +336,7 @@ async fn free(State(app): Shared, Path((ident, ip)): Path<(String, String)>) -> 
     let free = async {
         let Ok(address) = ip.parse::<Ipv4Addr>() else {
             let error = format!("invalid IP Address: {ip}");
-            return Err(app.misunderstood(error).await);
+            return Err(app.malformed(error).await);
         };
         match app
             .endpoints
@@ -363,7 +368,7 @@ async fn leave(State(app): Shared) -> Response {
         }
         Err(error) => tracing::warn!(%error, "addresses not handed over"),
     }
-    // The ring tells of the removal only if this host owned addresses.
+    // Other peers see the removal in the ring only if this host owned addresses.
     announce_departure(&app.peers, AbsenceCause::Removed).await;
     StatusCode::NO_CONTENT.into_response()
 }
@@ -382,7 +387,9 @@ async fn take_over(
         Ok(options) => options.is_forced,
         Err(error) => return failure(400, &error),
     };
-    let (name, deadline) = (peer.clone(), clock::now() + DEATH_NOTICE_MAX);
+
+    let name = peer.clone();
+    let deadline = clock::now() + DEATH_NOTICE_MAX;
     let request = TakeOver { peer, is_forced };
     let taken = loop {
         match app.endpoints.ask(request.clone()).await {
@@ -394,6 +401,7 @@ async fn take_over(
             taken => break taken,
         }
     };
+
     // A lost peer that owned no addresses is removed too.
     let owns_nothing = matches!(
         taken,
@@ -405,6 +413,7 @@ async fn take_over(
     } else {
         taken
     };
+
     if let Ok(addresses) = taken {
         tracing::info!(peer = name, addresses, forced = is_forced, "peer removed");
     }
@@ -437,7 +446,7 @@ mod tests {
 
     use super::*;
 
-    async fn told(response: Response) -> (u16, Option<String>, String) {
+    async fn parts_of(response: Response) -> (u16, Option<String>, String) {
         let status = response.status().as_u16();
         let code = response.headers().get(api::REFUSAL_HEADER);
         let code = code.map(|code| code.to_str().expect("ASCII").to_owned());
@@ -481,7 +490,7 @@ mod tests {
         ] {
             let expected = (status, code.map(str::to_owned), text.to_owned());
             let response = refusal(&error, "Unable to claim: ");
-            assert_eq!(told(response).await, expected);
+            assert_eq!(parts_of(response).await, expected);
         }
     }
 
@@ -498,7 +507,7 @@ mod tests {
             (Err(AddressError::NotEnabled), Some("disabled"), ""),
         ] {
             let expected = (200, code.map(str::to_owned), text.to_owned());
-            assert_eq!(told(taken_over("b", taken)).await, expected);
+            assert_eq!(parts_of(taken_over("b", taken)).await, expected);
         }
     }
 }

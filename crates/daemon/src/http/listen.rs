@@ -43,18 +43,18 @@ const TCP_BACKLOG: u32 = 1024;
 /// unblocks them must still be accepted.
 const CONNECTIONS_MAX: usize = 1024;
 /// The timeout for reading the head of the next request, including idle time.
-const HEADER_MAX: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a request head, in bytes. A template in the URL fits.
 const HEADER_BYTES_MAX: usize = 64 << 10;
-/// The maximum size of a head without a place in [`LARGE_HEADS`], in bytes. It is the smallest buffer that hyper allows.
+/// The maximum size of a head without a permit of [`LARGE_HEADS`], in bytes. It is the smallest buffer that hyper allows.
 const SMALL_HEADER_BYTES_MAX: usize = 8 << 10;
 /// For how long, and up to how many bytes, the input is discarded before a connection is closed.
-const LINGER_MAX: Duration = Duration::from_secs(1);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 const LINGER_BYTES_MAX: u64 = 2 << 20;
 /// How long a client may read nothing of a response.
-const STALL_MAX: Duration = Duration::from_secs(30);
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client may take to read a whole response.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The listen backlog of a Unix socket.
 const BACKLOG: i32 = 1024;
 
@@ -90,12 +90,17 @@ pub(crate) async fn bind(address: &str, group: Option<&AdminGroup>) -> io::Resul
     if address.starts_with('/') {
         return bind_unix(Path::new(address), group);
     }
+
     let address = address.strip_prefix("tcp://").unwrap_or(address);
     let candidates: Vec<_> = address.to_socket_addrs()?.collect();
-    if let Some(socket) = candidates.iter().find_map(|at| inherited::take_tcp(*at)) {
+    if let Some(socket) = candidates
+        .iter()
+        .find_map(|candidate| inherited::take_tcp(*candidate))
+    {
         socket.set_nonblocking(true)?;
         return Ok(Listener::Tcp(TcpListener::from_std(socket.into())?));
     }
+
     let bound = match candidates[..] {
         [SocketAddr::V6(address)] if address.ip().is_unspecified() => {
             bind_both_families(address.port()).await
@@ -132,6 +137,7 @@ fn bind_unix(path: &Path, group: Option<&AdminGroup>) -> io::Result<Listener> {
         let listener = UnixListener::from_std(OwnedFd::from(socket).into())?;
         return Ok(Listener::Unix(listener, SocketFile(path.to_owned())));
     }
+
     if std::os::unix::net::UnixStream::connect(path).is_ok() {
         return Err(io::Error::new(
             io::ErrorKind::AddrInUse,
@@ -142,6 +148,7 @@ fn bind_unix(path: &Path, group: Option<&AdminGroup>) -> io::Result<Listener> {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
+
     let listener = listen_in_private(path)?;
     let file = SocketFile(path.to_owned());
     if let Some(group) = group {
@@ -177,14 +184,15 @@ pub(crate) fn serve(
                 let loopback = listener
                     .local_addr()
                     .is_ok_and(|address| address.ip().is_loopback());
-                let stall_max_ms = u32::try_from(STALL_MAX.as_millis()).expect("some seconds");
+                let stall_max_ms = u32::try_from(STALL_TIMEOUT.as_millis()).expect("some seconds");
                 let listener = listener.tap_io(move |stream| {
                     // This also expires data that the kernel still queues after the socket is closed. If it fails, that
                     // data is only kept longer.
                     let _ = set_tcp_user_timeout(stream, stall_max_ms);
                 });
+
                 let group = Arc::new(group);
-                let who = |stream: TcpStream| {
+                let identify = |stream: TcpStream| {
                     let connection = Connection::of(&stream);
                     let group = Arc::clone(&group);
                     let caller = task::run_blocking(move || match connection {
@@ -193,25 +201,26 @@ pub(crate) fn serve(
                         Err(_) => Caller::Visitor,
                     });
                     async {
-                        let _turn = LOOKUPS.acquire().await;
+                        let _permit = LOOKUPS.acquire().await;
                         Some((stream, caller.await, Passed::default()))
                     }
                 };
                 run(
                     listener,
                     super::origin::guarded(router, loopback),
-                    who,
+                    identify,
                     commands,
                 )
                 .await
             }
             Listener::Unix(listener, _file) => {
-                let who = async |stream: UnixStream| {
-                    let received = tokio::time::timeout(HEADER_MAX, descriptor::receive(stream));
+                let identify = async |stream: UnixStream| {
+                    let received =
+                        tokio::time::timeout(HEADER_TIMEOUT, descriptor::receive(stream));
                     let (stream, passed) = received.await.ok()?.ok()?;
                     Some((stream, Caller::Controller, passed))
                 };
-                run(listener, router, who, commands).await
+                run(listener, router, identify, commands).await
             }
         }
     })
@@ -233,7 +242,7 @@ async fn check_head(request: Request, next: Next) -> Response {
 async fn run<L, F, S>(
     mut listener: L,
     router: Router,
-    who: impl Fn(L::Io) -> F,
+    identify: impl Fn(L::Io) -> F,
     commands: Option<Arc<Commands>>,
 ) -> Result<(), Infallible>
 where
@@ -252,11 +261,12 @@ where
         };
         tokio::select! {
             (stream, running) = accept, if connections.len() < CONNECTIONS_MAX => {
-                let (client, router) = (who(stream), router.clone());
+                let client = identify(stream);
+                let router = router.clone();
                 connections.spawn(async move {
                     let _running = running;
                     if let Some((stream, caller, passed)) = client.await {
-                        let timeouts = Timeouts { stall: STALL_MAX, whole: ANSWER_MAX };
+                        let timeouts = Timeouts { stall: STALL_TIMEOUT, whole: RESPONSE_TIMEOUT };
                         answer(WriteTimeout::new(stream, timeouts), caller, passed, router).await;
                     }
                 });
@@ -281,18 +291,21 @@ async fn answer(
         request.extensions_mut().insert(passed.clone());
         router.call(request)
     });
-    let place = (caller == Caller::Visitor).then(|| LARGE_HEADS.try_acquire());
-    let buffer_bytes = match place {
+
+    let large_head_permit = (caller == Caller::Visitor).then(|| LARGE_HEADS.try_acquire());
+    let buffer_bytes = match large_head_permit {
         None | Some(Ok(_)) => HEADER_BYTES_MAX,
         Some(Err(_)) => SMALL_HEADER_BYTES_MAX,
     };
+
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(HEADER_MAX)
+        .header_read_timeout(HEADER_TIMEOUT)
         .max_buf_size(buffer_bytes)
         .serve_connection(TokioIo::new(&mut stream), service)
         .await;
-    drop(place);
+    drop(large_head_permit);
+
     match served {
         Ok(()) => linger(stream).await,
         Err(error) => tracing::debug!(%error, "HTTP connection ended early"),
@@ -302,9 +315,10 @@ async fn answer(
 /// Discards what the client still sends. Closing at once would reset the connection of a client whose body was not read,
 /// and it might never see the response.
 async fn linger(stream: impl AsyncRead + Unpin) {
-    let (mut rest, mut sink) = (stream.take(LINGER_BYTES_MAX), tokio::io::sink());
+    let mut rest = stream.take(LINGER_BYTES_MAX);
+    let mut sink = tokio::io::sink();
     // The connection is closed whatever the outcome.
-    let _ = tokio::time::timeout(LINGER_MAX, tokio::io::copy(&mut rest, &mut sink)).await;
+    let _ = tokio::time::timeout(LINGER_TIMEOUT, tokio::io::copy(&mut rest, &mut sink)).await;
 }
 
 #[cfg(test)]
@@ -354,15 +368,15 @@ mod tests {
     async fn an_answer_that_nobody_reads_gives_up_its_room() {
         let timeouts = Timeouts {
             stall: Duration::from_millis(50),
-            whole: ANSWER_MAX,
+            whole: RESPONSE_TIMEOUT,
         };
-        assert_gives_up_its_room(timeouts, ANSWER_MAX).await;
+        assert_gives_up_its_room(timeouts, RESPONSE_TIMEOUT).await;
     }
 
     #[tokio::test]
     async fn an_answer_that_is_read_byte_by_byte_gives_up_its_room() {
         let timeouts = Timeouts {
-            stall: STALL_MAX,
+            stall: STALL_TIMEOUT,
             whole: Duration::from_millis(50),
         };
         assert_gives_up_its_room(timeouts, Duration::from_millis(1)).await;
@@ -394,8 +408,8 @@ mod tests {
         };
         let (mut first, first_served) = ask(timeouts).await;
         let usual = Timeouts {
-            stall: STALL_MAX,
-            whole: ANSWER_MAX,
+            stall: STALL_TIMEOUT,
+            whole: RESPONSE_TIMEOUT,
         };
         let (mut second, second_served) = ask(usual).await;
         let slowly = async {
@@ -408,7 +422,7 @@ mod tests {
         let reads = second.read_to_end(&mut text);
         let all = async { tokio::join!(first_served, second_served, reads).2 };
         tokio::select! {
-            read = tokio::time::timeout(STALL_MAX, all) => {
+            read = tokio::time::timeout(STALL_TIMEOUT, all) => {
                 let read = read.expect("there is room for the second");
                 read.expect("an answer");
             }

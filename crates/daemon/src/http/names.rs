@@ -113,14 +113,15 @@ async fn list(State(app): Shared, headers: HeaderMap) -> Response {
     if app.dns.is_some() && !is_json {
         return StatusCode::METHOD_NOT_ALLOWED.into_response();
     }
-    let made = app.status.names(|names| {
+
+    let json = app.status.names(|names| {
         let entries: Vec<Listed> = names.entries().into_iter().map(Listed::from).collect();
         // Weave Net writes `null` for an empty list.
         let entries = (!entries.is_empty()).then_some(entries);
         api::json::compact(&entries) + "\n"
     });
-    match made.await {
-        Ok(Some(made)) => text(StatusCode::OK, made),
+    match json.await {
+        Ok(Some(json)) => text(StatusCode::OK, json),
         Ok(None) => not_found().await,
         Err(error) => failure(503, &error),
     }
@@ -135,6 +136,7 @@ async fn add(
     if app.dns.is_none() {
         return not_found().await;
     }
+
     let form = match form(&uri, &body) {
         Ok(form) => form,
         Err(error) => return failure(400, &error),
@@ -148,6 +150,7 @@ async fn add(
         tracing::info!("Ignoring registration {fqdn} {address} {container} (not a domain name)");
         return StatusCode::NO_CONTENT.into_response();
     };
+
     let check_alive = field("check-alive").is_some_and(|value| value == "true");
     let add = AddName {
         hostname: hostname.clone(),
@@ -161,6 +164,7 @@ async fn add(
         Ok(Err(refusal)) => return failure(400, &refusal),
         Err(error) => return failure(503, &error),
     }
+
     if check_alive && app.endpoints.has_ended(&container).await {
         tracing::info!("container '{container}' is not running: removing");
         let remove = RemoveNames {
@@ -198,6 +202,7 @@ async fn delete_some(
     if app.dns.is_none() {
         return not_found().await;
     }
+
     let form = match form(uri, b"") {
         Ok(form) => form,
         Err(error) => return failure(400, &error),
@@ -209,12 +214,14 @@ async fn delete_some(
             return failure(400, &format!("invalid IP Address: {ip}"));
         }
     };
+
     let fqdn = form.get("fqdn").and_then(|values| values.first());
     let fqdn = fqdn.filter(|fqdn| !fqdn.is_empty());
     let Ok(hostname) = fqdn.map(|fqdn| Hostname::parse(fqdn)).transpose() else {
         // An invalid name cannot be registered.
         return StatusCode::NO_CONTENT.into_response();
     };
+
     let remove = RemoveNames {
         hostname,
         container,
@@ -235,7 +242,7 @@ struct Owner {
     ident: String,
     addresses: Vec<Ipv4Addr>,
     /// Its addresses in Docker networks.
-    of_pairs: Vec<Ipv4Addr>,
+    docker_addresses: Vec<Ipv4Addr>,
     hostname: Option<String>,
 }
 
@@ -244,10 +251,11 @@ async fn holder(app: &Api, request: &NameRequest) -> Result<Owner, Refusal> {
         return Ok(Owner {
             ident: EXTERN.to_owned(),
             addresses: Vec::new(),
-            of_pairs: Vec::new(),
+            docker_addresses: Vec::new(),
             hostname: None,
         });
     };
+
     let resolved = app
         .endpoints
         .resolve(&locate(app, target, None).await?)
@@ -260,24 +268,25 @@ async fn holder(app: &Api, request: &NameRequest) -> Result<Owner, Refusal> {
         Some(pid) if request.hostname.is_none() => hostname_of(pid).await,
         Some(_) | None => None,
     };
+
     let ident = resolved.id.to_string();
-    let of_pairs = app.endpoints.pair_addresses(&ident);
-    let of_interface = resolved
+    let docker_addresses = app.endpoints.pair_addresses(&ident);
+    let on_interface = resolved
         .addresses
         .into_iter()
         .filter_map(v4)
-        .filter(|address| !of_pairs.contains(address));
+        .filter(|address| !docker_addresses.contains(address));
     Ok(Owner {
         ident,
-        addresses: of_interface.collect(),
-        of_pairs,
+        addresses: on_interface.collect(),
+        docker_addresses,
         hostname,
     })
 }
 
 fn addresses(request: &NameRequest, holder: &Owner) -> Result<Vec<Ipv4Addr>, Refusal> {
     if request.addresses.is_empty() {
-        return Ok([&holder.addresses[..], &holder.of_pairs].concat());
+        return Ok([&holder.addresses[..], &holder.docker_addresses].concat());
     }
     if request.addresses.len() > ADDRESSES_MAX {
         return Err(Refusal::bad(format!("more than {ADDRESSES_MAX} addresses")));
@@ -298,8 +307,10 @@ async fn add_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names>
     if app.dns.is_none() {
         return Err(Refusal::no_names());
     }
+
     let holder = holder(&app, &request).await?;
     let addresses = addresses(&request, &holder)?;
+
     let mut answer = Names {
         count: 0,
         warnings: Vec::new(),
@@ -314,6 +325,7 @@ async fn add_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names>
         let warning = "it has no address in the network, so nothing was registered";
         answer.warnings.push(warning.to_owned());
     }
+
     for address in addresses {
         let add = AddName {
             hostname: hostname.clone(),
@@ -348,8 +360,10 @@ async fn remove_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Nam
     if app.dns.is_none() {
         return Err(Refusal::no_names());
     }
+
     let holder = holder(&app, &request).await?;
     let hostname = request.hostname.as_deref().map(hostname).transpose()?;
+
     let mut count = 0;
     for address in addresses(&request, &holder)? {
         let remove = RemoveNames {

@@ -24,7 +24,12 @@ enum Exemption {
 impl Exemption {
     fn of(request: &Request, loopback: bool) -> Self {
         let path = request.uri().path();
-        let is = |name, value| request.headers().get(name).is_some_and(|it| it == value);
+        let is = |name, value| {
+            request
+                .headers()
+                .get(name)
+                .is_some_and(|actual| actual == value)
+        };
         // The site that starts a top-level navigation cannot read the response. A frame has another destination.
         let is_navigation = request.method() == Method::GET
             && is("sec-fetch-mode", "navigate")
@@ -63,18 +68,19 @@ fn objection(
     loopback: bool,
     exemption: Exemption,
 ) -> Option<(StatusCode, &'static str)> {
-    let all = |name| headers.get_all(name).iter().map(|value| value.to_str());
-    let mut hosts = all(header::HOST);
+    let values_of = |name| headers.get_all(name).iter().map(|value| value.to_str());
+    let mut hosts = values_of(header::HOST);
     let (Some(Ok(host)), None) = (hosts.next(), hosts.next()) else {
         return Some((StatusCode::BAD_REQUEST, "request without a Host header"));
     };
+
     let own = format!("http://{}", host.strip_suffix(":80").unwrap_or(host));
     let is_own = |origin: &str| origin.eq_ignore_ascii_case(&own);
-    let is_near = |site: &str| matches!(site, "same-origin" | "none");
+    let is_same_origin = |site: &str| matches!(site, "same-origin" | "none");
     let is_allowed = (exemption == Exemption::Scrape || is_served(host, loopback))
-        && all(header::ORIGIN).all(|origin| origin.is_ok_and(is_own))
+        && values_of(header::ORIGIN).all(|origin| origin.is_ok_and(is_own))
         && (exemption == Exemption::Link
-            || all(SEC_FETCH_SITE).all(|site| site.is_ok_and(is_near)));
+            || values_of(SEC_FETCH_SITE).all(|site| site.is_ok_and(is_same_origin)));
     (!is_allowed).then_some((
         StatusCode::FORBIDDEN,
         "request for another host or from another origin",
@@ -84,7 +90,7 @@ fn objection(
 const SEC_FETCH_SITE: header::HeaderName = header::HeaderName::from_static("sec-fetch-site");
 
 fn is_served(host: &str, loopback: bool) -> bool {
-    let is_port = |port: &str| port.bytes().all(|b| b.is_ascii_digit());
+    let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
     let name = match host.rsplit_once(':') {
         Some((name, port)) if is_port(port) => name,
         Some(_) | None => host,

@@ -27,7 +27,8 @@ async fn connect(State(app): Shared, uri: Uri, body: Bytes) -> Response {
     };
     let replace = form
         .get("replace")
-        .is_some_and(|values| values.iter().any(|v| v == "true"));
+        .is_some_and(|values| values.iter().any(|value| value == "true"));
+
     let mut texts = form.get("peer").cloned().unwrap_or_default();
     let mut taken = Vec::new();
     if !replace {
@@ -38,15 +39,17 @@ async fn connect(State(app): Shared, uri: Uri, body: Bytes) -> Response {
             return failure(503, &error);
         }
     }
+
     let (mut peers, mut errors) = resolve::resolve_all(&texts).await;
-    for passing in errors.extract_if(.., |error| error.is_passing()) {
-        tracing::warn!(error = %passing, "cannot resolve peer, will retry");
-        peers.extend(passing.later());
+    for transient in errors.extract_if(.., |error| error.is_passing()) {
+        tracing::warn!(error = %transient, "cannot resolve peer, will retry");
+        peers.extend(transient.later());
     }
     taken.extend(peers.iter().map(|peer| peer.text.clone()));
     if let Err(error) = app.driver.ask(Connect { peers, replace }).await {
         return failure(503, &error);
     }
+
     if replace || !taken.is_empty() {
         tracing::info!(peer = taken.join(","), replace, "asked to connect");
     }

@@ -4,7 +4,7 @@ use axum::body::Bytes;
 
 struct Budgeted<T, R> {
     content: T,
-    _room: R,
+    _permit: R,
 }
 
 impl<T: AsRef<[u8]>, R> AsRef<[u8]> for Budgeted<T, R> {
@@ -13,14 +13,14 @@ impl<T: AsRef<[u8]>, R> AsRef<[u8]> for Budgeted<T, R> {
     }
 }
 
-/// Returns the bytes of a body, which release `room` when they are dropped.
-pub(super) fn budgeted<T, R>(content: T, room: R) -> Bytes
+/// Returns the bytes of a body, which release `permit` when they are dropped.
+pub(super) fn budgeted<T, R>(content: T, permit: R) -> Bytes
 where
     T: AsRef<[u8]> + Send + 'static,
     R: Send + 'static,
 {
     Bytes::from_owner(Budgeted {
         content,
-        _room: room,
+        _permit: permit,
     })
 }

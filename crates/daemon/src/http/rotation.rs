@@ -16,16 +16,17 @@ use crate::status::topology::Topology;
 /// The timeout for the whole request. Clients give up after five seconds.
 const TIME_MAX: Duration = Duration::from_secs(4);
 /// The polling interval.
-const LOOK_PAUSE: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Rotates the keys and returns the result for each encrypted connection. One that closes meanwhile has discarded its
 /// keys, and is left out.
 pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, Stopped> {
-    let end = clock::now() + TIME_MAX;
+    let deadline = clock::now() + TIME_MAX;
     driver.ask(RotateKeys).await?;
     let snapshot = driver.snapshot().await?;
     let mesh = task::run_blocking(move || snapshot.status(clock::now()).mesh).await;
     let topology = Topology::new(&mesh);
+
     let mut awaited = BTreeMap::new();
     loop {
         let mut rotation = Rotation::default();
@@ -42,21 +43,22 @@ pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, S
             };
             let awaited = *awaited.entry(tunnel.link).or_insert(keys.renewals_target);
             let pairing = tunnel.paths.and_then(|terms| terms.pairing);
-            let shaken = sessions.get(&tunnel.link).and_then(|session| session.key);
+            let handshake_key = sessions.get(&tunnel.link).and_then(|session| session.key);
             let is_behind = tunnel.name == Kind::Wireguard.name()
-                && shaken.is_none_or(|(number, _)| number < awaited);
+                && handshake_key.is_none_or(|(number, _)| number < awaited);
             let list = match (keys.renewals < awaited, is_behind) {
                 (false, false) => &mut rotation.renewed,
-                (false, true) if pairing.is_some_and(|of| of.is_between_kernels()) => {
+                (false, true) if pairing.is_some_and(|pairing| pairing.is_between_kernels()) => {
                     &mut rotation.agreed
                 }
                 (true, _) | (false, true) => &mut rotation.pending,
             };
             list.push(topology.named(tunnel.remote));
         }
-        if rotation.pending.is_empty() || clock::now() >= end {
+
+        if rotation.pending.is_empty() || clock::now() >= deadline {
             return Ok(rotation);
         }
-        tokio::time::sleep(LOOK_PAUSE).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

@@ -34,11 +34,13 @@ pub(super) async fn require(
     request: Request,
     next: Next,
 ) -> Response {
-    let (path, mut routes) = (path.as_str(), ROUTES.iter());
+    let path = path.as_str();
+    let mut routes = ROUTES.iter();
     let is_guarded = routes.any(|(method, route)| method == request.method() && *route == path);
     if is_guarded && let Err(error) = store.ensure_writable() {
         return refusal(path, error.to_string());
     }
+
     let response = next.run(request).await;
     match (is_guarded || path == HIDE).then(|| store.ensure_saved()) {
         Some(Err(error)) if !response.status().is_client_error() => refusal(

@@ -74,8 +74,8 @@ pub(super) fn routes() -> Router<Arc<Api>> {
 }
 
 async fn show_summary(State(app): Shared) -> Response {
-    let made = read(&app, |report| (report.ready, status::summary(&report)));
-    match made.await {
+    let formatted = read(&app, |report| (report.ready, status::summary(&report)));
+    match formatted.await {
         Ok((true, summary)) => text(StatusCode::OK, summary),
         Ok((false, summary)) => text(StatusCode::SERVICE_UNAVAILABLE, summary),
         Err(refusal) => refusal,
@@ -95,10 +95,10 @@ async fn show_peers(State(app): Shared) -> Response {
 }
 
 async fn show_ipam(State(app): Shared) -> Response {
-    let made = read(&app, |report| {
+    let formatted = read(&app, |report| {
         report.ipam.is_some().then(|| status::ipam(&report))
     });
-    match made.await {
+    match formatted.await {
         Ok(Some(ipam)) => text(StatusCode::OK, ipam),
         Ok(None) => not_found().await,
         Err(refusal) => refusal,
@@ -106,10 +106,10 @@ async fn show_ipam(State(app): Shared) -> Response {
 }
 
 async fn show_dns(State(app): Shared) -> Response {
-    let made = read(&app, |report| {
+    let formatted = read(&app, |report| {
         report.dns.is_some().then(|| status::dns(&report))
     });
-    match made.await {
+    match formatted.await {
         Ok(Some(dns)) => text(StatusCode::OK, dns),
         Ok(None) => not_found().await,
         Err(refusal) => refusal,
@@ -118,7 +118,7 @@ async fn show_dns(State(app): Shared) -> Response {
 
 async fn show(app: &Arc<Api>, render: fn(&Report) -> String) -> Response {
     match read(app, move |report| render(&report)).await {
-        Ok(made) => text(StatusCode::OK, made),
+        Ok(formatted) => text(StatusCode::OK, formatted),
         Err(refusal) => refusal,
     }
 }
@@ -138,10 +138,12 @@ async fn show_report(
             Err(refusal) => refusal,
         };
     }
+
     let mut formats = query.into_iter().filter(|(name, _)| name == "format");
     let (Some((_, format)), None) = (formats.next(), formats.next()) else {
         return failure(400, &"error: must supply one format parameter");
     };
+
     let answer = match render(&app, format).await {
         Ok(rendered) => {
             let kind = [(header::CONTENT_TYPE, "text/plain; charset=utf-8")];
@@ -157,7 +159,7 @@ async fn show_report(
 
 async fn show_metrics(State(app): Shared) -> Response {
     match app.status.metrics().await {
-        Ok(made) => (METRICS_TYPE, made).into_response(),
+        Ok(formatted) => (METRICS_TYPE, formatted).into_response(),
         Err(error) => failure(503, &error),
     }
 }
@@ -174,12 +176,12 @@ async fn read<T: Send + 'static>(
 /// Renders a Go template with the current report.
 async fn render(app: &Api, template: String) -> Result<Bytes, NotRendered> {
     let _waiting = TEMPLATES.try_acquire().map_err(|_| NotRendered::Busy)?;
-    let room = permit(&UNSENT).await;
-    let turn = permit(&RENDERER).await;
-    let rendered = app.status.full_with(turn, move |status| {
-        let end = clock::now() + TEMPLATE_TIME_MAX;
+    let unsent_permit = permit(&UNSENT).await;
+    let render_permit = permit(&RENDERER).await;
+    let rendered = app.status.full_with(render_permit, move |status| {
+        let deadline = clock::now() + TEMPLATE_TIME_MAX;
         let template = Template::parse(&template)?;
-        Ok::<_, NotRendered>(template.render(report(&status), &|| clock::now() < end)?)
+        Ok::<_, NotRendered>(template.render(report(&status), &|| clock::now() < deadline)?)
     });
-    Ok(budgeted(rendered.await??, room))
+    Ok(budgeted(rendered.await??, unsent_permit))
 }

@@ -49,10 +49,10 @@ pub(super) fn routes() -> Router<Arc<Api>> {
 
 async fn status(State(app): Shared) -> Result<Response, Refusal> {
     // The JSON of a large network has megabytes, so it is not written on a thread of the runtime.
-    let made = app
+    let response = app
         .status
         .full(|status| Json(crate::status::v1::status(&status)).into_response());
-    made.await.map_err(|error| Refusal::stopping(&error))
+    response.await.map_err(|error| Refusal::stopping(&error))
 }
 
 /// The liveness probe: responds only if the node does.

@@ -37,7 +37,7 @@ impl<S> WriteTimeout<S> {
         }
     }
 
-    fn judge(
+    fn check_timeouts(
         &mut self,
         written: Poll<io::Result<usize>>,
         context: &mut Context<'_>,
@@ -46,12 +46,14 @@ impl<S> WriteTimeout<S> {
             self.stall = None;
             return written;
         }
+
         let Timeouts { stall, whole } = self.timeouts;
-        let ends = [(&mut self.stall, stall), (&mut self.whole, whole)].map(|(end, timeouts)| {
-            let end = end.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeouts)));
-            end.as_mut().poll(context).is_ready()
-        });
-        if ends.contains(&true) {
+        let expired =
+            [(&mut self.stall, stall), (&mut self.whole, whole)].map(|(timer, timeout)| {
+                let timer = timer.get_or_insert_with(|| Box::pin(tokio::time::sleep(timeout)));
+                timer.as_mut().poll(context).is_ready()
+            });
+        if expired.contains(&true) {
             return Poll::Ready(Err(ErrorKind::TimedOut.into()));
         }
         Poll::Pending
@@ -62,9 +64,9 @@ impl<S: AsyncRead + Unpin> AsyncRead for WriteTimeout<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
-        room: &mut ReadBuf<'_>,
+        buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_read(context, room)
+        Pin::new(&mut self.stream).poll_read(context, buffer)
     }
 }
 
@@ -75,7 +77,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write(context, bytes);
-        self.judge(written, context)
+        self.check_timeouts(written, context)
     }
 
     fn poll_write_vectored(
@@ -84,7 +86,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteTimeout<S> {
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let written = Pin::new(&mut self.stream).poll_write_vectored(context, pieces);
-        self.judge(written, context)
+        self.check_timeouts(written, context)
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -21,7 +21,7 @@ const OWN_FILES: [&str; 6] = [
 /// The permission bits of group and others.
 const OTHERS: u32 = 0o077;
 /// The search bits of group and others, which allow access to a known file but no listing.
-const PASSING: u32 = 0o011;
+const SEARCH: u32 = 0o011;
 /// The sticky bit, which marks a shared directory.
 const STICKY: u32 = 0o1000;
 
@@ -35,13 +35,13 @@ pub(crate) fn is_ours(name: &OsStr) -> bool {
 /// permissions are kept if the proxy listens there. A directory with foreign files may be shared, so it is left
 /// unchanged, as is one on a file system without permissions. A warning is logged in both cases.
 pub(crate) fn shut(directory: &Path, group: Option<&AdminGroup>, proxy: Option<&ProxyOptions>) {
-    if let Err(error) = try_shut(directory, group, proxy) {
+    if let Err(error) = try_restrict(directory, group, proxy) {
         let directory = directory.display();
         tracing::warn!(%directory, %error, "cannot change the permissions of this directory");
     }
 }
 
-fn try_shut(
+fn try_restrict(
     directory: &Path,
     group: Option<&AdminGroup>,
     proxy: Option<&ProxyOptions>,
@@ -57,9 +57,10 @@ fn try_shut(
         }
         return Ok(());
     }
+
     let mut wanted = 0o700;
     if proxy.is_some_and(|proxy| listens_in(proxy, directory)) {
-        wanted |= mode & PASSING;
+        wanted |= mode & SEARCH;
     }
     if let Some(group) = group {
         chown(directory, None, Some(group.id()))?;

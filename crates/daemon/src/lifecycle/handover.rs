@@ -52,12 +52,12 @@ const DONE: &str = "done";
 /// The size limit of a request, in bytes.
 const REQUEST_BYTES_MAX: u64 = 4096;
 /// The timeout for reading a request.
-const REQUEST_MAX: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a successor may prepare, and how long this daemon stays frozen for it. Neighbours notice after 2.5 s.
-const PREPARING_MAX: Duration = Duration::from_secs(60);
-const RESUMING_MAX: Duration = Duration::from_secs(10);
+const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of attempts to freeze the node while no keys are being renewed, and the interval between them.
-const TRIES: u32 = 40;
+const FREEZE_ATTEMPTS: u32 = 40;
 const PAUSE: Duration = Duration::from_millis(25);
 
 /// The state that is handed over to a successor.
@@ -89,6 +89,7 @@ pub fn request(run_dir: &Path, program: Option<&Path>) -> io::Result<Result<(), 
     let mut daemon = UnixStream::connect(run_dir.join(SOCKET_NAME))?;
     let program = program.unwrap_or_else(|| Path::new(""));
     daemon.write_all(format!("{}\n", program.display()).as_bytes())?;
+
     let mut answer = String::new();
     daemon.read_to_string(&mut answer)?;
     match answer.as_str() {
@@ -122,11 +123,15 @@ impl HandoverListener {
                 tokio::time::sleep(PAUSE).await;
                 continue;
             };
-            let (client, mut frozen) = (Client(client), None);
+
+            let client = Client(client);
+            let mut frozen = None;
             let mut paused = None;
-            let Err(error) = state.make_way(&client, &mut frozen, &mut paused).await;
+            let Err(error) = state.hand_over(&client, &mut frozen, &mut paused).await;
             // The successor has been killed by now.
-            if let Some(Err(error)) = frozen.as_ref().map(|_| state.store.reopen()) {
+            if frozen.is_some()
+                && let Err(error) = state.store.reopen()
+            {
                 return error.into();
             }
             drop((frozen, paused));
@@ -138,7 +143,7 @@ impl HandoverListener {
 
 impl<'d> HandoverState<'d> {
     /// Performs the handover. If it fails after the store was closed, the caller must release `frozen` and `paused`.
-    async fn make_way(
+    async fn hand_over(
         &self,
         client: &Client,
         frozen: &mut Option<Frozen>,
@@ -150,6 +155,7 @@ impl<'d> HandoverState<'d> {
             "the daemon runs in the foreground, where it cannot be replaced without exiting: restart it instead"
         );
         tracing::info!(program = %program.display(), "handing over");
+
         let input = self
             .password
             .as_ref()
@@ -157,20 +163,26 @@ impl<'d> HandoverState<'d> {
             .transpose()?;
         let mut successor = Successor::start(&program, input)?;
         let served = inherited::listening_sockets().context("listing the daemon's sockets")?;
+
         let mut first = FdMessage::default();
         self.settings
             .propose(self.name, self.offer, self.lock, &served, &mut first);
         self.plane.hand_over(&mut first);
-        let mut reply = successor.exchange(&first, PREPARING_MAX).await?;
-        let mut abilities = reply.reader().record;
+        let mut reply = successor.exchange(&first, PREPARE_TIMEOUT).await?;
+        let mut capabilities = reply.reader().record;
+
         let [keeps_lanes, knows_ipv6, enforces_policy] =
-            [(); 3].map(|()| abilities.take().unwrap_or(false));
+            [(); 3].map(|()| capabilities.take().unwrap_or(false));
         ensure!(
             knows_ipv6 || !self.has_ipv6,
             "that release would leave the host's IPv6 addresses without their firewall rules: remove ipv6-prefix and run 'weft reload' first"
         );
         ensure!(
-            enforces_policy || !self.policy.as_ref().is_some_and(|it| it.is_needed()),
+            enforces_policy
+                || !self
+                    .policy
+                    .as_ref()
+                    .is_some_and(|policy| policy.is_needed()),
             "containers have rules or published ports, which need --policy: keep that setting, or stop the containers that 'weft status policy' shows with them"
         );
 
@@ -180,6 +192,7 @@ impl<'d> HandoverState<'d> {
         }
         let frozen = frozen.insert(self.freeze().await?);
         self.store.close();
+
         let mut second = FdMessage::default();
         second
             .record
@@ -190,12 +203,14 @@ impl<'d> HandoverState<'d> {
             second.push_fd(stream);
         }
         self.store.unsaved().hand_over(&mut second.record);
-        successor.exchange(&second, RESUMING_MAX).await?;
+        successor.exchange(&second, RESUME_TIMEOUT).await?;
 
         let notice = supervise::successor_notice(successor.id(), &program);
         notify::try_notify(&notice).context("reporting the new daemon to the supervisor")?;
         crate::base::log::write_counts();
-        let (mut last, log) = (FdMessage::default(), io::stderr());
+
+        let mut last = FdMessage::default();
+        let log = io::stderr();
         last.push_fd(&log);
         last.push_fd(&client.0);
         last.record
@@ -205,8 +220,8 @@ impl<'d> HandoverState<'d> {
     }
 
     async fn freeze(&self) -> anyhow::Result<Frozen> {
-        for tries in 1..=TRIES {
-            if let Some(frozen) = self.driver.freeze(tries == TRIES).await {
+        for attempt in 1..=FREEZE_ATTEMPTS {
+            if let Some(frozen) = self.driver.freeze(attempt == FREEZE_ATTEMPTS).await {
                 return Ok(frozen);
             }
             tokio::time::sleep(PAUSE).await;
@@ -220,7 +235,7 @@ impl Client {
         let stream = self.0.try_clone()?;
         let line = task::run_blocking(move || {
             stream.set_nonblocking(false)?;
-            stream.set_read_timeout(Some(REQUEST_MAX))?;
+            stream.set_read_timeout(Some(REQUEST_TIMEOUT))?;
             let mut line = String::new();
             BufReader::new(stream.take(REQUEST_BYTES_MAX))
                 .read_line(&mut line)
@@ -235,9 +250,9 @@ impl Client {
     }
 
     pub(crate) fn answer(mut self, outcome: anyhow::Result<()>) {
-        let words = outcome.map_or_else(|error| format!("{error:#}"), |()| DONE.to_owned());
+        let response = outcome.map_or_else(|error| format!("{error:#}"), |()| DONE.to_owned());
         // The client may have disconnected.
-        let _ = self.0.write_all(words.as_bytes());
+        let _ = self.0.write_all(response.as_bytes());
     }
 }
 

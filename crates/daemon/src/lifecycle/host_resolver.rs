@@ -29,17 +29,15 @@ pub(super) fn start(api: &Api, config: &Config, tasks: &Tasks) -> Task {
         .as_ref()
         .is_some_and(|options| options.is_on_host);
     let dns = api.dns.clone().filter(|_| is_wanted);
-    let (endpoints, store, bridge) = (
-        api.endpoints.clone(),
-        Arc::clone(&api.store),
-        api.bridge.clone(),
-    );
+    let endpoints = api.endpoints.clone();
+    let store = Arc::clone(&api.store);
+    let bridge = api.bridge.clone();
 
     tasks.spawn("host resolver", async move {
         let link = bridge.clone();
         task::run_blocking(move || record_or_revert(&store, &link, is_wanted)).await;
         if let Some(dns) = dns {
-            keep(&dns, &endpoints, &bridge).await;
+            maintain(&dns, &endpoints, &bridge).await;
         }
     })
 }
@@ -55,8 +53,9 @@ fn record_or_revert(store: &Store, bridge: &str, is_wanted: bool) {
     store.put_eventually(RECORD, &is_wanted);
 }
 
-async fn keep(dns: &Dns, endpoints: &Endpoints, bridge: &str) {
-    let (mut was_exposed, mut retry) = (false, RETRY_MIN);
+async fn maintain(dns: &Dns, endpoints: &Endpoints, bridge: &str) {
+    let mut was_exposed = false;
+    let mut retry = RETRY_MIN;
     loop {
         // Only once, so that `weft hide` is not undone behind the operator's back.
         let exposed = if was_exposed {

@@ -37,15 +37,17 @@ pub const REMOVAL_VARIABLE: &str = "WEFT_KUBE_ANNOTATED";
 /// The file in the run directory that a pod locks while it stands by.
 const STANDBY_FILE: &str = "weft.standby";
 /// How long no daemon must have run before a process that stands by starts one.
-const STANDBY_PATIENCE: Duration = Duration::from_secs(3);
-/// The same for a pod that has given the node back, so that the previous pod comes first.
-const FAILED_PATIENCE: Duration = Duration::from_secs(10);
+const STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
+/// The same for a pod that has given the node back. It is longer, so that the previous pod starts its daemon first.
+const FAILED_STANDBY_TIMEOUT: Duration = Duration::from_secs(10);
 const STANDBY_POLL_PERIOD: Duration = Duration::from_millis(250);
 /// The interval between requests to give way.
 const GIVE_WAY_PERIOD: Duration = Duration::from_millis(20);
+/// After this many requests, the wait is logged.
+const GIVE_WAY_ATTEMPTS_QUIET: u64 = 10;
 /// How long the running daemon may take to answer.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The interval between two looks at the other nodes' pods.
+/// The interval between checks of the other nodes' pods.
 const PODS_POLL_PERIOD: Duration = Duration::from_secs(2);
 
 /// Fails if the pod's settings are invalid, or would harm the node's pods. Nothing on the node has changed by then.
@@ -60,7 +62,7 @@ pub fn check_settings(config: &Config) -> anyhow::Result<()> {
     kubernetes
         .settings
         .refuse_change(config.mesh.no_encryption)?;
-    // The way back from an update that has failed is always open.
+    // Rolling back a failed update is always allowed.
     if options.is_standby || options.update.held_back.is_some() {
         return Ok(());
     }
@@ -95,7 +97,8 @@ async fn hold_encryption_change(config: &mut Config) -> anyhow::Result<()> {
     let client = Client::new(options);
     while other_pods_remain(&client, &options.node).await == Some(true) {
         if config.mesh.password.is_some() {
-            (config.mesh.password, config.mesh.secondary) = (None, None);
+            config.mesh.password = None;
+            config.mesh.secondary = None;
             options.passphrases = None;
             options.update.held_back = Some(WHY.to_owned());
             options.update.awaits_encryption = true;
@@ -115,24 +118,27 @@ pub(super) async fn prepare(config: &mut Config) -> anyhow::Result<()> {
     let Some(options) = &config.kubernetes else {
         return Ok(());
     };
+
     let (_lock, follows_daemon) = if options.is_standby {
         (stand_by(&config.host).await?, false)
     } else {
         take_place(&config.host, &Settings::of(config)).await?
     };
     PodState::end_wait();
-    let found = if follows_daemon {
+
+    let cluster = if follows_daemon {
         None
     } else {
         admission::consult(config, options, &Store::open(&config.host.state_dir)?).await?
     };
     PodState::end_wait();
+
     if let (Some(options), Some(ipam)) = (&mut config.kubernetes, &mut config.ipam) {
-        options.is_unchecked = !follows_daemon && found.is_none();
+        options.is_unchecked = !follows_daemon && cluster.is_none();
         options.follows_daemon = follows_daemon;
         // Fixed peers may include hosts outside the cluster, which need this one's vote.
         if let Init::Consensus(size) = ipam.init
-            && (options.follows_nodes || found.is_some_and(|it| it.has_ring))
+            && (options.follows_nodes || cluster.is_some_and(|cluster| cluster.has_ring))
         {
             options.founders = Some(size.map_or(Size::Nodes, Size::Given));
             ipam.init = Init::Observer;
@@ -150,6 +156,7 @@ pub fn enforce_policies(
     let Some(settings) = options.policy.clone() else {
         return Ok(());
     };
+
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
@@ -172,21 +179,22 @@ async fn try_lock(state_dir: &Path) -> anyhow::Result<Option<Lock>> {
 
 async fn stand_by(host: &HostOptions) -> anyhow::Result<Lock> {
     tracing::info!("another pod runs this node's daemon; standing by in case it ends");
-    let (patience, _announced) = if PodState::read() == PodState::Standby {
+    let (timeout, _announced) = if PodState::read() == PodState::Standby {
         let file = File::create(host.run_dir.join(STANDBY_FILE));
         // Without the lock, only a new pod whose daemon has restarted does not know of this one.
         (
-            STANDBY_PATIENCE,
-            file.ok().filter(|it| it.lock_shared().is_ok()),
+            STANDBY_TIMEOUT,
+            file.ok().filter(|file| file.lock_shared().is_ok()),
         )
     } else {
-        (FAILED_PATIENCE, None)
+        (FAILED_STANDBY_TIMEOUT, None)
     };
+
     let mut last_seen = clock::now();
     loop {
         sleep(STANDBY_POLL_PERIOD).await;
         match try_lock(&host.state_dir).await? {
-            Some(lock) if clock::now() >= last_seen + patience => return Ok(lock),
+            Some(lock) if clock::now() >= last_seen + timeout => return Ok(lock),
             Some(_) => {}
             None => last_seen = clock::now(),
         }
@@ -213,7 +221,8 @@ async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(
 
 /// Ends the daemon of another pod. Returns the lock, and whether a daemon gave way for it or stands by.
 async fn ask_to_give_way(state_dir: &Path, run_dir: &Path) -> anyhow::Result<(Lock, bool)> {
-    let (mut was_asked, mut attempts) = (false, 0_u64);
+    let mut was_asked = false;
+    let mut attempts = 0_u64;
     loop {
         let daemon = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
         match task::run_blocking(move || daemon.request("POST", GIVE_WAY_ROUTE, None, None)).await {
@@ -224,11 +233,12 @@ async fn ask_to_give_way(state_dir: &Path, run_dir: &Path) -> anyhow::Result<(Lo
             Ok(_) | Err(RequestError::Io(_) | RequestError::Malformed(_)) => was_asked = true,
             Err(RequestError::Connect { .. }) => {}
         }
+
         if let Some(lock) = try_lock(state_dir).await? {
             return Ok((lock, was_asked || has_standby(run_dir)));
         }
         attempts += 1;
-        if attempts == 10 {
+        if attempts == GIVE_WAY_ATTEMPTS_QUIET {
             tracing::info!("waiting for the daemon of another pod to end");
         }
         sleep(GIVE_WAY_PERIOD).await;
@@ -246,7 +256,7 @@ async fn has_daemon(host: &HostOptions) -> bool {
 /// Returns whether a pod whose daemon was ready stands by.
 fn has_standby(run_dir: &Path) -> bool {
     let file = File::open(run_dir.join(STANDBY_FILE));
-    file.is_ok_and(|it| matches!(it.try_lock(), Err(TryLockError::WouldBlock)))
+    file.is_ok_and(|file| matches!(file.try_lock(), Err(TryLockError::WouldBlock)))
 }
 
 /// What a process does after its daemon has ended.
@@ -269,6 +279,7 @@ pub(super) async fn end_for_restart(state: &HandoverState<'_>, next: Next) -> an
         Next::Remove => return Err(restart(Some(REMOVAL_VARIABLE))),
         Next::StandBy => {}
     }
+
     // Kubernetes deletes an old pod that is not ready and continues the update, even if the new pod fails.
     if PodState::read() == PodState::Ready {
         PodState::Standby.write().context("standing by")?;

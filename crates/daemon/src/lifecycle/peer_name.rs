@@ -33,7 +33,7 @@ const NODE: &str = "kubernetes_node";
 /// still has the same identity.
 pub(crate) const SALT_FILE: &str = "weft.name-salt";
 /// The timeout for asking a running daemon for its name.
-const PATIENCE: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The peer name that this daemon has chosen, with the fingerprint of its machine.
 #[derive(Debug, Clone, Copy)]
@@ -64,10 +64,11 @@ pub fn derive(config: &Config) -> anyhow::Result<PeerName> {
     let known = config
         .mesh
         .name
-        .or_else(|| of_running(&config.host.run_dir));
+        .or_else(|| name_of_running_daemon(&config.host.run_dir));
     if let Some(name) = known {
         return Ok(name);
     }
+
     let store = match crate::lifecycle::reset::has_state(&config.host.state_dir) {
         true => Some(Store::open(&config.host.state_dir)?),
         false => None,
@@ -101,30 +102,34 @@ fn salt(state_dir: &Path) -> anyhow::Result<[u8; 6]> {
 }
 
 /// Returns the name of the daemon that runs on this host, if there is one.
-fn of_running(run_dir: &Path) -> Option<PeerName> {
+fn name_of_running_daemon(run_dir: &Path) -> Option<PeerName> {
     let endpoint = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
     let query = encode_form([("format", "{{.Router.Name}}")]);
-    let answer = endpoint.probe(&format!("/report?{query}"), PATIENCE);
+    let answer = endpoint.probe(&format!("/report?{query}"), QUERY_TIMEOUT);
     answer.ok()?.body.parse().ok()
 }
 
 /// Chooses the peer name and opens the state that belongs to it. The name is stored only once the start has succeeded.
 pub(crate) fn take(config: &Config, store: Store) -> anyhow::Result<(OwnName, Store)> {
-    let (sources, host) = (sources(config, Some(&store))?, &config.host);
+    let sources = sources(config, Some(&store))?;
+    let host = &config.host;
     let ChosenName { name, is_copy } = sources.choose()?;
-    refuse_bridge_of_original(&host.bridge, name)?;
+    refuse_weave_net_bridge(&host.bridge, name)?;
     let own = OwnName {
         name: peer(name),
         machine: sources.identity.fingerprint(),
         node: sources.node,
     };
-    let was = sources.stored.map(|remembered| peer(remembered.name));
-    let has_own = was != Some(own.name) && Store::beside(&host.state_dir, own.name).exists();
-    if !is_copy && !has_own {
+
+    let stored_name = sources.stored.map(|remembered| peer(remembered.name));
+    let has_saved_state =
+        stored_name != Some(own.name) && Store::beside(&host.state_dir, own.name).exists();
+    if !is_copy && !has_saved_state {
         return Ok((own, store));
     }
-    let (store, aside) = store.exchange(was, own.name)?;
-    if let (true, Some(was), Some(aside)) = (is_copy, was, aside) {
+
+    let (store, aside) = store.exchange(stored_name, own.name)?;
+    if is_copy && let (Some(was), Some(aside)) = (stored_name, aside) {
         tracing::error!(
             "the stored state belongs to another machine, peer {was}, so this host is now peer \
              {name}; to continue as the former peer, use 'launch --name {was}'; its state is \
@@ -132,20 +137,25 @@ pub(crate) fn take(config: &Config, store: Store) -> anyhow::Result<(OwnName, St
             aside.display()
         );
     }
-    if has_own {
+    if has_saved_state {
         tracing::warn!("using the state that was saved for peer {name}");
     }
     Ok((own, store))
 }
 
 fn sources(config: &Config, store: Option<&Store>) -> anyhow::Result<PeerNameSources> {
-    let (mesh, host, kubernetes) = (&config.mesh, &config.host, config.kubernetes.as_ref());
+    let mesh = &config.mesh;
+    let host = &config.host;
+    let kubernetes = config.kubernetes.as_ref();
     let read = |record| -> Result<Option<MacAddr>, StoreError> {
         let text = store.map(|store| store.get::<String>(record)).transpose()?;
         let name = text.flatten().and_then(|text| text.parse().ok());
         Ok(name.map(|name: PeerName| MacAddr(name.to_bytes())))
     };
-    let (name, machine, node) = (read(PEER_NAME)?, read(MACHINE)?, read(NODE)?);
+
+    let name = read(PEER_NAME)?;
+    let machine = read(MACHINE)?;
+    let node = read(NODE)?;
     Ok(PeerNameSources {
         configured: mesh.name.map(|name| MacAddr(name.to_bytes())),
         stored: name.map(|name| StoredName {
@@ -156,7 +166,7 @@ fn sources(config: &Config, store: Option<&Store>) -> anyhow::Result<PeerNameSou
         bridge: existing_mac(&host.bridge)?,
         identity: identity(&host.host_root)?,
         salt: salt(&host.state_dir)?,
-        node: kubernetes.and_then(|it| node_fingerprint(&it.node)),
+        node: kubernetes.and_then(|options| node_fingerprint(&options.node)),
         random: random::bytes()?,
     })
 }
@@ -182,7 +192,7 @@ fn is_first_namespace() -> bool {
 
 /// Fails if Weave Net set up the bridge under another peer name. The bridge's MAC address is set to our name, and the
 /// peer would then continue under a name that does not own its containers' addresses.
-fn refuse_bridge_of_original(bridge: &str, name: MacAddr) -> anyhow::Result<()> {
+fn refuse_weave_net_bridge(bridge: &str, name: MacAddr) -> anyhow::Result<()> {
     let mut netlink = Netlink::open()?;
     let Some(bridge) = netlink.link(bridge)? else {
         return Ok(());

@@ -36,13 +36,16 @@ pub(super) fn reset_locked(state_dir: &Path, run_dir: &Path, kept: &[&str]) -> V
         plane::FALLBACK_TAP_NAME,
         plane::SLEEVE_TAP_NAME,
     ];
+
     for error in linux::reset::reset(&bridge, &own_links) {
         failures.push(error.to_string());
     }
+
     if run_dir == Path::new(DEFAULT_RUN_DIR) {
         // The socket is left only by a daemon that was killed.
         let _ = std::fs::remove_file(plane::default_socket());
     }
+
     remove_directory_socket(run_dir);
     failures.extend(remove_files([state_dir, run_dir], kept));
     failures
@@ -81,9 +84,13 @@ fn clear(directory: &Path, kept: &[&str], failures: &mut Vec<String>) {
     };
     for entry in entries.flatten() {
         let name = entry.file_name();
-        if !directories::is_ours(&name) || name == SALT_FILE || kept.iter().any(|it| name == *it) {
+        if !directories::is_ours(&name)
+            || name == SALT_FILE
+            || kept.iter().any(|kept| name == *kept)
+        {
             continue;
         }
+
         let path = entry.path();
         let removed = if proxy::is_program_directory(&name) {
             std::fs::remove_dir_all(&path)

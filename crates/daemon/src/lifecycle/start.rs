@@ -37,7 +37,7 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     tracing::info!(options = config.shown_options, "command line options");
     tracing::info!("weave  {}", env!("CARGO_PKG_VERSION"));
     inherited::take_from_systemd();
-    take_all_descriptors();
+    raise_open_file_limit();
     run_to_its_end(serve(config))
 }
 
@@ -56,7 +56,7 @@ fn run_to_its_end(daemon: impl Future<Output = anyhow::Result<()>>) -> anyhow::R
 
 /// Raises the soft limit on open files to the hard limit. Every peer, unauthenticated connection and client needs a
 /// descriptor, and the usual soft limit is for programs that use `select`.
-fn take_all_descriptors() {
+fn raise_open_file_limit() {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.maximum;
     if let Err(error) = setrlimit(Resource::Nofile, limit) {
@@ -72,6 +72,7 @@ async fn serve(mut config: Config) -> anyhow::Result<()> {
         prepared = super::kubernetes::prepare(&mut config) => prepared?,
         stopped = signals.until_stopped(&tasks) => return Ok(stopped?),
     }
+
     let settings = RestartOnlySettings::of(&config);
     let resources = if handover::is_successor() {
         let (channel, mut first) = resume::receive_first()?;

@@ -44,15 +44,17 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a process may take to stop if it has to stop others first.
 const END_TIMEOUT: Duration = Duration::from_secs(15);
 /// The initial and maximum backoff before a dead daemon is restarted.
-const WAIT_MIN: Duration = Duration::from_millis(100);
-const WAIT_MAX: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(100);
+const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// The uptime after which the restart backoff is reset. The daemon had connections by then, so it is not in a crash
 /// loop, and every second of backoff is a second without the other hosts.
-const HEALTHY: Duration = Duration::from_secs(5);
+const HEALTHY_UPTIME: Duration = Duration::from_secs(5);
 /// The interval between checks of the log's size.
 const LOG_PERIOD: Duration = Duration::from_secs(60);
 /// The size above which the log is rotated, in bytes.
 const LOG_BYTES_MAX: u64 = 16 << 20;
+/// The size of the buffer for a notification, in bytes.
+const NOTIFICATION_BYTES_MAX: usize = 8192;
 
 /// The daemon to supervise.
 pub struct Plan {
@@ -91,24 +93,24 @@ impl Orphan {
     pub fn variable(&self, name: &str) -> Option<String> {
         let environment = std::fs::read(format!("/proc/{}/environ", self.id)).ok()?;
         let mut entries = environment.split(|byte| *byte == 0);
-        let value = entries.find_map(|it| {
-            str::from_utf8(it)
+        let value = entries.find_map(|entry| {
+            str::from_utf8(entry)
                 .ok()?
                 .strip_prefix(name)?
                 .strip_prefix('=')
         });
-        value.filter(|it| !it.is_empty()).map(str::to_owned)
+        value.filter(|value| !value.is_empty()).map(str::to_owned)
     }
 }
 
 /// The signals that stop a supervisor and its daemon.
-struct Endings {
+struct StopSignals {
     signals: [SignalStream; 3],
     /// SIGQUIT asks a daemon for a thread dump (`killall -QUIT`); the supervisor ignores it.
     _quit: SignalStream,
 }
 
-impl Endings {
+impl StopSignals {
     fn listen() -> io::Result<Self> {
         let signals = [
             signal(SignalKind::terminate())?,
@@ -174,18 +176,18 @@ impl Running {
 }
 
 /// The exponential backoff between restarts of a daemon that keeps crashing at its start.
-struct Restarts {
+struct RestartBackoff {
     wait: Duration,
 }
 
-impl Restarts {
+impl RestartBackoff {
     /// Returns the delay before restarting a daemon that ran for `lived`.
     fn after(&mut self, lived: Duration) -> Duration {
-        if lived >= HEALTHY {
-            self.wait = WAIT_MIN;
+        if lived >= HEALTHY_UPTIME {
+            self.wait = BACKOFF_MIN;
         }
         let wait = self.wait;
-        self.wait = (wait * 2).min(WAIT_MAX);
+        self.wait = (wait * 2).min(BACKOFF_MAX);
         wait
     }
 }
@@ -201,31 +203,34 @@ pub fn run(plan: Plan) -> anyhow::Result<u8> {
 
 async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
     let _lock = Lock::take_named(&plan.run_dir, SUPERVISOR_LOCK)?;
-    let mut endings = Endings::listen()?;
+    let mut stop_signals = StopSignals::listen()?;
     let notify_path = plan.run_dir.join(NOTIFY_NAME);
     let notify = bind_notify(&notify_path).context("opening the notification socket")?;
-    let mut restarts = Restarts { wait: WAIT_MIN };
+
+    let mut restarts = RestartBackoff { wait: BACKOFF_MIN };
     let mut orphan = match orphan(&plan.state_dir, &plan.run_dir) {
-        Some(orphan) => take_over(orphan.id).context("taking over the running daemon")?,
+        Some(orphan) => adopt(orphan.id).context("taking over the running daemon")?,
         None => None,
     };
     let mut was_ready = orphan.is_some();
     if was_ready {
-        say_ready();
+        report_ready();
     }
+
     loop {
         let started = clock::now();
         let daemon = match orphan.take() {
             Some(orphan) => Ok(orphan),
             None => start(&plan, &notify_path).await.map(Running::Child),
         };
+
         let status = match daemon {
             Ok(mut daemon) => {
                 let end = watch(
                     &mut plan,
                     &mut daemon,
                     &notify,
-                    &mut endings,
+                    &mut stop_signals,
                     &mut was_ready,
                 );
                 match end.await? {
@@ -240,6 +245,7 @@ async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
             }
             Err(error) => return Err(error).context("starting the daemon"),
         };
+
         // A daemon that never became ready would fail again. An intended stop signals the supervisor instead.
         if !was_ready || !plan.restart {
             let _ = std::fs::remove_file(&notify_path);
@@ -253,13 +259,14 @@ async fn keep_running(mut plan: Plan) -> anyhow::Result<u8> {
             }
             return Ok(code.and_then(|code| u8::try_from(code).ok()).unwrap_or(1));
         }
+
         crate::base::log::warn_line(&format!(
             "the daemon ended without being told to ({}), starting it again",
             in_words(status)
         ));
         tokio::select! {
             () = tokio::time::sleep(restarts.after(clock::now() - started)) => {}
-            () = endings.recv() => break,
+            () = stop_signals.recv() => break,
         }
     }
     let _ = std::fs::remove_file(&notify_path);
@@ -288,7 +295,11 @@ pub fn orphan(state_dir: &Path, run_dir: &Path) -> Option<Orphan> {
         run_dir.join(NOTIFY_NAME).as_os_str().as_bytes(),
     ]
     .concat();
-    let has = |wanted: &[u8]| environment.split(|byte| *byte == 0).any(|v| v == wanted);
+    let has = |wanted: &[u8]| {
+        environment
+            .split(|byte| *byte == 0)
+            .any(|entry| entry == wanted)
+    };
     let restart = !has([NO_RESTART, "=1"].concat().as_bytes());
     has(&ours).then_some(Orphan { id, restart })
 }
@@ -299,7 +310,7 @@ pub fn is_supervised(run_dir: &Path) -> bool {
 }
 
 /// Adopts a process that is not our child. Returns `None` if it has exited.
-fn take_over(id: u32) -> io::Result<Option<Running>> {
+fn adopt(id: u32) -> io::Result<Option<Running>> {
     let Some(id) = i32::try_from(id).ok().and_then(Pid::from_raw) else {
         return Ok(None);
     };
@@ -308,18 +319,20 @@ fn take_over(id: u32) -> io::Result<Option<Running>> {
         Err(rustix::io::Errno::SRCH) => return Ok(None),
         Err(error) => return Err(error.into()),
     };
-    let (tell, ended) = channel(false);
+
+    let (sender, ended) = channel(false);
     let watched = Arc::clone(&process);
     std::thread::Builder::new().spawn(move || {
+        // A pidfd becomes readable when its process exits.
         while poll(&mut [PollFd::new(&watched, PollFlags::IN)], None) != Ok(1) {}
         // The receiver is gone if the supervisor is exiting too.
-        let _ = tell.send(true);
+        let _ = sender.send(true);
     })?;
     Ok(Some(Running::Orphan(process, ended)))
 }
 
 /// Reports readiness to `launch`. If that was interrupted, the write fails and the daemon runs nevertheless.
-fn say_ready() {
+fn report_ready() {
     let mut out = io::stdout();
     let _ = writeln!(out, "{READY_WORD}").and_then(|()| out.flush());
 }
@@ -366,32 +379,33 @@ async fn watch(
     plan: &mut Plan,
     daemon: &mut Running,
     notify: &UnixDatagram,
-    endings: &mut Endings,
+    stop_signals: &mut StopSignals,
     was_ready: &mut bool,
 ) -> anyhow::Result<End> {
     let mut log_period = tokio::time::interval(LOG_PERIOD);
-    let (mut message, mut heard) = (vec![0; 8192], Heard::default());
+    let mut message = vec![0; NOTIFICATION_BYTES_MAX];
+    let mut announcement = Announcement::default();
     loop {
         tokio::select! {
             status = daemon.wait() => {
                 let status = status.context("waiting for the daemon")?;
-                match heard.successor(notify, plan)? {
+                match announcement.successor(notify, plan)? {
                     Some(successor) => *daemon = successor,
                     None => return Ok(End::Died(status)),
                 }
             }
             received = notify.recv(&mut message) => {
                 let message = &message[..received.unwrap_or(0)];
-                heard.hear(message, plan);
+                announcement.handle_message(message, plan);
                 if message.starts_with(b"READY=1") && !*was_ready {
                     *was_ready = true;
-                    say_ready();
+                    report_ready();
                 }
             }
             _ = log_period.tick() => limit_log(&plan.run_dir.join(LOG_NAME)),
-            () = endings.recv() => {
+            () = stop_signals.recv() => {
                 stop(daemon).await?;
-                if let Some(mut successor) = heard.successor(notify, plan)? {
+                if let Some(mut successor) = announcement.successor(notify, plan)? {
                     stop(&mut successor).await?;
                 }
                 return Ok(End::Stopped);
@@ -402,16 +416,17 @@ async fn watch(
 
 /// The successor that a daemon has announced.
 #[derive(Default)]
-struct Heard {
+struct Announcement {
     id: Option<u32>,
     /// The successor's program, which is used for restarts once the successor has been ready.
     program: Option<PathBuf>,
 }
 
-impl Heard {
-    fn hear(&mut self, message: &[u8], plan: &mut Plan) {
+impl Announcement {
+    fn handle_message(&mut self, message: &[u8], plan: &mut Plan) {
         if let Some((id, program)) = read_successor(message) {
-            (self.id, self.program) = (Some(id), Some(program));
+            self.id = Some(id);
+            self.program = Some(program);
         } else if let Some(program) = self.program.take_if(|_| message.starts_with(b"READY=1")) {
             plan.program = program;
         }
@@ -423,13 +438,13 @@ impl Heard {
         notify: &UnixDatagram,
         plan: &mut Plan,
     ) -> anyhow::Result<Option<Running>> {
-        let mut message = vec![0; 8192];
+        let mut message = vec![0; NOTIFICATION_BYTES_MAX];
         while let Ok((length, _)) = recv(notify, &mut message[..], RecvFlags::DONTWAIT) {
-            self.hear(&message[..length], plan);
+            self.handle_message(&message[..length], plan);
         }
         self.id
             .take()
-            .map_or(Ok(None), take_over)
+            .map_or(Ok(None), adopt)
             .context("supervising the new daemon")
     }
 }
@@ -448,10 +463,10 @@ fn read_successor(notice: &[u8]) -> Option<(u32, PathBuf)> {
 }
 
 /// The signals that ask a process to exit, even a suspended one.
-const POLITELY: [Signal; 2] = [Signal::TERM, Signal::CONT];
+const TERMINATE_SIGNALS: [Signal; 2] = [Signal::TERM, Signal::CONT];
 
 async fn stop(daemon: &mut Running) -> anyhow::Result<()> {
-    for signal in POLITELY {
+    for signal in TERMINATE_SIGNALS {
         daemon.signal(signal).context("stopping the daemon")?;
     }
     if tokio::time::timeout(STOP_TIMEOUT, daemon.wait())
@@ -485,7 +500,8 @@ pub fn end_process(pid: u32) -> io::Result<()> {
         Err(rustix::io::Errno::SRCH) => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    for signals in [&POLITELY[..], &[Signal::KILL]] {
+
+    for signals in [&TERMINATE_SIGNALS[..], &[Signal::KILL]] {
         for &signal in signals {
             match pidfd_send_signal(&process, signal) {
                 Ok(()) | Err(rustix::io::Errno::SRCH) => {}
@@ -536,12 +552,12 @@ mod tests {
 
     #[test]
     fn a_daemon_that_dies_of_its_start_is_started_again_ever_more_seldom() {
-        let mut restarts = Restarts { wait: WAIT_MIN };
+        let mut restarts = RestartBackoff { wait: BACKOFF_MIN };
         let waits: Vec<Duration> = (0..9).map(|_| restarts.after(Duration::ZERO)).collect();
-        assert_eq!(waits[0], WAIT_MIN);
+        assert_eq!(waits[0], BACKOFF_MIN);
         assert!(waits.windows(2).all(|pair| pair[1] >= pair[0]));
-        assert_eq!(waits[8], WAIT_MAX);
-        assert_eq!(restarts.after(HEALTHY), WAIT_MIN, "it was well");
+        assert_eq!(waits[8], BACKOFF_MAX);
+        assert_eq!(restarts.after(HEALTHY_UPTIME), BACKOFF_MIN, "it was well");
     }
 
     #[test]

@@ -109,8 +109,9 @@ pub fn import(
         batch.put(IMPORTED, &(digest(database), ours));
         return Ok(store.commit(&batch)?);
     }
+
     let rows = rows(database)?.map(|(_, rows)| rows).unwrap_or_default();
-    let ours = of_rows(stored(&rows), Vec::new())?;
+    let ours = database_from_rows(stored(&rows), Vec::new())?;
     batch.put(IMPORTED, &(digest(database), digest(&ours)));
     batch.put(PEER_NAME, &name.to_string());
     batch.put(DIRECT_PEERS, &database.direct_peers);
@@ -124,26 +125,26 @@ pub fn import(
 
 /// Returns the current state as a Weave Net database; `None` if there is no state.
 pub fn export(state_dir: &Path) -> anyhow::Result<Option<Database>> {
-    look(state_dir, &database_of)
+    read_state(state_dir, &database_of)
 }
 
 /// Returns which side has changed since the import. `database` is Weave Net's current database, if there is one.
 pub fn changed(state_dir: &Path, database: Option<&Database>) -> anyhow::Result<Changed> {
     let compare = |store: &Store| {
         let now = database_of(store).ok().flatten().map(|ours| digest(&ours));
-        let is_news = |theirs: String, known| theirs != known && Some(&theirs) != now.as_ref();
+        let has_changed = |theirs: String, known| theirs != known && Some(&theirs) != now.as_ref();
         Ok(store
             .get::<(String, String)>(IMPORTED)?
             .map(|(theirs, ours)| Changed {
-                by_original: database.is_some_and(|database| is_news(digest(database), theirs)),
+                by_original: database.is_some_and(|database| has_changed(digest(database), theirs)),
                 by_us: now != Some(ours),
             }))
     };
-    Ok(look(state_dir, &compare)?.unwrap_or_default())
+    Ok(read_state(state_dir, &compare)?.unwrap_or_default())
 }
 
 /// Reads the state. That of a running daemon is read from a copy, and may be outdated at once.
-fn look<T>(
+fn read_state<T>(
     state_dir: &Path,
     read: &dyn Fn(&Store) -> anyhow::Result<Option<T>>,
 ) -> anyhow::Result<Option<T>> {
@@ -154,6 +155,7 @@ fn look<T>(
         let _lock = Lock::take(state_dir)?;
         return read(&Store::open(state_dir)?);
     }
+
     let copy = state_dir.join(format!("{FILE_NAME}.look"));
     std::fs::copy(state_dir.join(FILE_NAME), &copy).context("copying the state")?;
     let found = Store::look_at(&copy).map(|store| read(&store));
@@ -194,6 +196,7 @@ fn rows(database: &Database) -> anyhow::Result<Option<(Subnet, Vec<RowWrite>)>> 
     else {
         return Ok(None);
     };
+
     let mut owned = database.owned.clone();
     for (ident, held) in &mut owned {
         // These ids are from an earlier run of Weft, which can detect when their owners exit.
@@ -202,7 +205,10 @@ fn rows(database: &Database) -> anyhow::Result<Option<(Subnet, Vec<RowWrite>)>> 
             EndpointId::Namespace(_) | EndpointId::Interface(..)
         );
     }
+
     let (universe, rows) = ipam::import(*name, ring, &owned)?;
+
+    // Building an allocator checks that a daemon could continue from these rows.
     let config = IpamConfig {
         name: *name,
         nickname: String::new(),
@@ -226,14 +232,17 @@ fn database_of(store: &Store) -> anyhow::Result<Option<Database>> {
     if store.get::<String>(PEER_NAME)?.is_none() {
         return Ok(None);
     }
-    of_rows(
+    database_from_rows(
         store.rows(ipam::rows::PREFIX)?,
         store.get(DIRECT_PEERS)?.unwrap_or_default(),
     )
     .map(Some)
 }
 
-fn of_rows(rows: Vec<(String, Vec<u8>)>, direct_peers: Vec<String>) -> anyhow::Result<Database> {
+fn database_from_rows(
+    rows: Vec<(String, Vec<u8>)>,
+    direct_peers: Vec<String>,
+) -> anyhow::Result<Database> {
     let (ring, holders) = ipam::export(rows)?;
     let mut owned = BTreeMap::new();
     for (ident, held) in holders {
@@ -249,13 +258,13 @@ fn of_rows(rows: Vec<(String, Vec<u8>)>, direct_peers: Vec<String>) -> anyhow::R
             }
             // Weave Net's drivers release an address by using the address itself as the id.
             EndpointId::Libnetwork(_) | EndpointId::Anonymous | EndpointId::Named(_) => {
-                let alone = |cidr: &(u32, u8)| {
+                let by_address = |cidr: &(u32, u8)| {
                     (
                         Ipv4Addr::from_bits(cidr.0).to_string(),
                         lasting(vec![*cidr]),
                     )
                 };
-                owned.extend(held.cidrs.iter().map(alone));
+                owned.extend(held.cidrs.iter().map(by_address));
             }
         }
     }

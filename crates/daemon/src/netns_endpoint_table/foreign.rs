@@ -1,4 +1,4 @@
-//! What reaches the table past the endpoint service: other programs' ports and allocations, and records of other versions.
+//! Tests of what enters the table without the endpoint service: other programs' ports and allocations, and records of other versions.
 
 use host::{Port, TableEvent};
 use ipam::{Allocate, Order, WaitPolicy};
@@ -40,7 +40,7 @@ fn a_port_without_a_tag_is_named_after_the_namespace_that_it_leads_to_now() {
     }
     site::run(async |site| {
         let service = site.start(None).await;
-        let [first, second] = [1, 2].map(|it| Guest::new(Kind::Attach, it).namespace);
+        let [first, second] = [1, 2].map(|number| Guest::new(Kind::Attach, number).namespace);
         let peer = ["peer", "name", "ethwe", "netns", first.name()];
         let port = [
             "link",

@@ -22,7 +22,7 @@ use crate::endpoint::{
 };
 use crate::host::{Host, HostConfig, HostHandle};
 
-/// What outlasts a restart of the service.
+/// The state that outlasts a restart of the service.
 pub(super) struct Site {
     pub(super) namespace: Namespace,
     driver: Handle,

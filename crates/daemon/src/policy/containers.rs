@@ -38,8 +38,8 @@ pub(crate) use rules::second_network_refusal;
 use rules::{ContainerRules, Refusal};
 use screen::DnsScreen;
 
-/// How long a new container waits for what is temporary, such as the end of one that had its published port.
-const PATIENCE: Duration = Duration::from_secs(3);
+/// How long a new container waits for a temporary obstacle to pass, such as an exiting container that holds its published port.
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_PERIOD: Duration = Duration::from_millis(25);
 
 /// The enforcement of containers' rules on this host.
@@ -60,24 +60,28 @@ impl ContainerPolicy {
     /// Reads what the previous daemon has recorded, so that the DNS server knows the rules from its first query. Returns
     /// `None` if policy is off and was off.
     pub(crate) fn new(config: &Config, store: &Arc<Store>) -> anyhow::Result<Option<Arc<Self>>> {
-        let (is_on, records) = (config.host.enforces_policy, Records::new(Arc::clone(store)));
+        let is_on = config.host.enforces_policy;
+        let records = Records::new(Arc::clone(store));
         if config.kubernetes.is_some() || !is_on && !records.was_on() {
             return Ok(None);
         }
+
         let range = config.ipam.as_ref().map(|ipam| ipam.universe);
         let settings = Settings {
             bridge: config.host.bridge.clone(),
-            range: range.map(|it| it.cidr(it.base())),
+            range: range.map(|range| range.cidr(range.base())),
             families: config.host.families,
             counts_flows: config.host.counts_flows,
         };
         let domain = config
             .dns
             .as_ref()
-            .map(|it| it.domain.folded().trim_end_matches('.').to_owned());
+            .map(|dns| dns.domain.folded().trim_end_matches('.').to_owned());
+
         let rules = ContainerRules::new(settings.clone(), domain.clone(), records, is_on)
             .context("cannot read the rules of the containers")?;
         let service = Service::new(rules);
+
         Ok(Some(Arc::new(Self {
             screen: Arc::new(DnsScreen::new(service.subscribe(), settings.families)),
             is_on,
@@ -106,10 +110,10 @@ impl ContainerPolicy {
         mut next: NamesReader,
     ) -> NamesReader {
         self.service.inbox().extend_from_slice(known);
-        let own = Arc::clone(self);
+        let this = Arc::clone(self);
         Box::new(move |changes| {
-            own.service.inbox().extend_from_slice(&changes);
-            own.service.wake();
+            this.service.inbox().extend_from_slice(&changes);
+            this.service.wake();
             next(changes);
         })
     }
@@ -117,8 +121,9 @@ impl ContainerPolicy {
     /// Returns whether a container has rules or published ports, which need a daemon with `--policy`.
     pub(crate) fn is_needed(&self) -> bool {
         let view = self.service.view();
-        let mut members = view.interfaces.iter().map(|it| &it.member);
-        self.is_on && members.any(|it| it.options.has_rules() || !it.published.is_empty())
+        let mut members = view.interfaces.iter().map(|interface| &interface.member);
+        self.is_on
+            && members.any(|member| member.options.has_rules() || !member.published.is_empty())
     }
 
     /// Starts enforcing.
@@ -135,15 +140,16 @@ impl ContainerPolicy {
             flows,
         };
         let relay = Relay::new(filter, tasks.clone());
-        let own = || Arc::clone(self);
-        let mut all = vec![tasks.keep("network policy", own().enforce(endpoints, dns, relay))];
+
+        let this = || Arc::clone(self);
+        let mut started = vec![tasks.keep("network policy", this().enforce(endpoints, dns, relay))];
         if self.is_on {
-            let reporter = own();
+            let reporter = this();
             let blocked = super::packet_log::listen(move |blocked| reporter.report(&blocked));
-            all.push(tasks.spawn("blocked connections", blocked));
-            all.push(tasks.spawn("learning addresses", own().learn()));
+            started.push(tasks.spawn("blocked connections", blocked));
+            started.push(tasks.spawn("learning addresses", this().learn()));
         }
-        all
+        started
     }
 
     async fn enforce(
@@ -152,10 +158,10 @@ impl ContainerPolicy {
         dns: Option<Dns>,
         relay: Relay,
     ) -> anyhow::Result<()> {
-        let of_source = endpoints.clone();
+        let endpoints_for_rules = endpoints.clone();
         let notifications = self
             .service
-            .turn(|enforcer| enforcer.start(of_source, dns, relay));
+            .turn(|enforcer| enforcer.start(endpoints_for_rules, dns, relay));
         let notifications = notifications
             .await
             .context("watching nftables for network policy")?;
@@ -165,7 +171,7 @@ impl ContainerPolicy {
         self.service.run(endpoints, notifications, reconcile).await
     }
 
-    /// Takes turns with the enforcer until `attempt` succeeds, fails for good, or has taken too long.
+    /// Repeats `attempt` with the enforcer until it succeeds, fails permanently, or times out.
     fn decide<T: Send + 'static>(
         &self,
         attempt: impl Fn(&mut Enforcer<ContainerRules>) -> Result<T, Refusal>
@@ -175,7 +181,7 @@ impl ContainerPolicy {
         + 'static,
     ) -> Decision<'_, T> {
         Box::pin(async move {
-            let deadline = clock::now() + PATIENCE;
+            let deadline = clock::now() + ADMISSION_TIMEOUT;
             loop {
                 match self.service.turn(attempt.clone()).await {
                     Ok(result) => return Ok(result),

@@ -32,7 +32,7 @@ pub(super) trait RuleSource: Send + 'static {
     /// What other tasks may read at any time.
     type View: Send + Sync + 'static;
 
-    /// The interval between checks of what sends no notification.
+    /// The interval between checks for changes that cause no notification.
     const CHECK_PERIOD: Duration;
 
     fn take_mail(inbox: &mut Self::Inbox) -> Self::Mail;
@@ -109,20 +109,22 @@ impl<S: RuleSource> Enforcer<S> {
         self.status = Status::default();
     }
 
-    /// Like [`enforce`](Self::enforce), and repeats a load that has failed at once.
+    /// Like [`enforce`](Self::enforce), and retries a failed load without waiting.
     pub(super) fn enforce_now(&mut self) -> bool {
         self.retry_at = clock::now();
         self.enforce()
     }
 
-    /// Makes the kernel have the source's rules. Returns `false` if another program changed them meanwhile.
+    /// Loads the source's rules into the kernel if needed. Returns `false` if another program changed them meanwhile.
     pub(super) fn enforce(&mut self) -> bool {
         let Some(tables) = &mut self.tables else {
             return true;
         };
+
         let is_intact = tables.is_intact();
         let is_lost = !is_intact && self.status.error.is_none();
         let is_retry_due = self.status.error.is_some() && self.retry_at <= clock::now();
+
         let has_netfilter = linux::netfilter::bridge_netfilter::is_loaded();
         let has_netfilter_changed = self.status.lacks_bridge_netfilter == has_netfilter;
         self.status.lacks_bridge_netfilter = !has_netfilter;
@@ -173,13 +175,13 @@ impl<S: RuleSource> Enforcer<S> {
 
         // Many entries differ only in the client's port.
         let verdicts = RefCell::new(BTreeMap::new());
-        let is_meant = |connection: Connection| {
+        let should_delete = |connection: Connection| {
             let mut verdicts = verdicts.borrow_mut();
             *verdicts.entry(connection).or_insert_with(|| {
                 connection.client != connection.server && is_forbidden(connection)
             })
         };
-        warn_on_failure(delete_entries_where(&is_meant));
+        warn_on_failure(delete_entries_where(&should_delete));
     }
 
     /// Keeps the next holder of an address from continuing the connections that the last one had with isolated endpoints.

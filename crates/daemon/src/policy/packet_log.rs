@@ -28,8 +28,12 @@ async fn read_log(report: &impl Fn(Blocked)) -> io::Result<std::convert::Infalli
     let mut log = PacketLog::open(LOG_GROUP, PACKET_BYTES)?;
     let readiness = Readiness::of(log.as_fd().try_clone_to_owned()?)?;
     loop {
-        match log.read(|prefix, packet| Blocked::parse(prefix, packet).into_iter().for_each(report))
-        {
+        let report_packet = |prefix: &str, packet: &[u8]| {
+            if let Some(blocked) = Blocked::parse(prefix, packet) {
+                report(blocked);
+            }
+        };
+        match log.read(report_packet) {
             Ok(()) => tokio::task::yield_now().await,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => readiness.wait().await?,
             Err(error) => return Err(error),

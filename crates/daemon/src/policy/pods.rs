@@ -82,15 +82,15 @@ impl Policies {
         driver: Handle,
         tasks: &Tasks,
     ) -> [Task; 3] {
-        let own = || Arc::clone(self);
-        let reporter = own();
+        let this = || Arc::clone(self);
+        let reporter = this();
         [
-            tasks.keep("network policy", own().enforce(endpoints)),
+            tasks.keep("network policy", this().enforce(endpoints)),
             tasks.spawn(
                 "blocked connections",
                 super::packet_log::listen(move |blocked| reporter.report(&blocked)),
             ),
-            tasks.spawn("looking up pods", own().look_up(driver)),
+            tasks.spawn("looking up pods", this().look_up(driver)),
         ]
     }
 
@@ -109,6 +109,7 @@ impl Policies {
             }
             sleep(LIST_PAUSE).await;
         };
+
         let notifications = self.service.turn(|enforcer| open(enforcer, interfaces));
         let notifications = notifications
             .await

@@ -65,7 +65,7 @@ async fn explain(
 ) -> Result<Json<v1::Explanation>, Refusal> {
     let Query(Question { from, to, port }) =
         question.map_err(|error| Refusal::bad(error.body_text()))?;
-    if let Some(containers) = shared.1.as_ref().filter(|it| it.is_on) {
+    if let Some(containers) = shared.1.as_ref().filter(|policy| policy.is_on) {
         return containers
             .explain([from, to], port)
             .await

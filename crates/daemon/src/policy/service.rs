@@ -40,7 +40,7 @@ impl<S: RuleSource> Service<S> {
         locked(&self.inbox)
     }
 
-    /// Has the rules brought up to date soon.
+    /// Schedules an update of the rules.
     pub(super) fn wake(&self) {
         self.wake.notify_one();
     }

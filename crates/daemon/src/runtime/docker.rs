@@ -80,6 +80,7 @@ impl DockerRuntime {
                 proxy::Bound::new(options.clone(), &self.client, &config.host.state_dir).await?,
             );
         }
+
         if let Some(options) = &config.plugin {
             let default = config.ipam.as_ref().map(|ipam| ipam.default_subnet);
             let offer = Offer {
@@ -121,7 +122,7 @@ impl DockerRuntime {
             network: self
                 .libnetwork
                 .as_ref()
-                .map(|it| Arc::clone(&it.default_network)),
+                .map(|bound| Arc::clone(&bound.default_network)),
         }
     }
 
@@ -136,11 +137,12 @@ impl DockerRuntime {
             match proxy_addresses {
                 Some(all) => http::text(
                     StatusCode::OK,
-                    all.iter().map(|it| format!("{it}\n")).collect(),
+                    all.iter().map(|address| format!("{address}\n")).collect(),
                 ),
                 None => http::not_found().await,
             }
         };
+
         Router::new()
             .route("/proxyaddrs", get(show_addresses))
             .route(
@@ -161,7 +163,7 @@ impl DockerRuntime {
         let drivers = self
             .libnetwork
             .as_ref()
-            .map(|it| it.offer().drivers())
+            .map(|bound| bound.offer().drivers())
             .unwrap_or_default();
         let proxy = self
             .proxy
@@ -169,7 +171,7 @@ impl DockerRuntime {
             .transpose()?;
         let plugin = self
             .libnetwork
-            .map(|it| it.start(context, &mut kept))
+            .map(|bound| bound.start(context, &mut kept))
             .transpose()?
             .flatten();
 

@@ -91,6 +91,7 @@ impl Kubernetes {
         let Some(options) = config.kubernetes.clone() else {
             return Ok(None);
         };
+
         let expose = options
             .expose
             .iter()
@@ -101,6 +102,7 @@ impl Kubernetes {
         if expose.is_empty() {
             expose.push(Wanted::In(None));
         }
+
         let api = Arc::new(Api::new(Client::new(&options)));
         Ok(Some(Arc::new(Self {
             policy_objects: options
@@ -141,49 +143,54 @@ impl Kubernetes {
     }
 
     pub(super) fn start(self: &Arc<Self>, context: &Context) -> Vec<Task> {
-        let (own, tasks) = (|| Arc::clone(self), &context.tasks);
-        let mut all = vec![
+        let this = || Arc::clone(self);
+        let tasks = &context.tasks;
+
+        let mut started = vec![
             tasks.spawn(
                 "preparing the node",
-                own().prepare_node(context.endpoints.clone(), context.driver.clone()),
+                this().prepare_node(context.endpoints.clone(), context.driver.clone()),
             ),
-            tasks.spawn("giving the node back", own().give_back_on_fault()),
-            tasks.spawn("awaiting encryption", own().await_encryption()),
-            tasks.spawn("watching Nodes", own().watch_nodes()),
+            tasks.spawn("giving the node back", this().give_back_on_fault()),
+            tasks.spawn("awaiting encryption", this().await_encryption()),
+            tasks.spawn("watching Nodes", this().watch_nodes()),
             tasks.spawn(
                 "connecting to Nodes",
-                own().follow_nodes(context.driver.clone()),
+                this().follow_nodes(context.driver.clone()),
             ),
             tasks.spawn(
                 "node condition",
-                own().keep_condition(context.driver.clone(), context.conditions.clone()),
+                this().keep_condition(context.driver.clone(), context.conditions.clone()),
             ),
-            tasks.spawn("Events", own().record_events(context.conditions.clone())),
-            tasks.spawn("checking Services", own().check_services()),
+            tasks.spawn("Events", this().record_events(context.conditions.clone())),
+            tasks.spawn("checking Services", this().check_services()),
             tasks.spawn(
                 "checking kube-proxy",
-                own().check_proxy(self.bridge.clone()),
+                this().check_proxy(self.bridge.clone()),
             ),
-            tasks.spawn("CNI files", own().keep_cni_files()),
-            tasks.spawn("checking pods", own().check_pods(context.endpoints.clone())),
+            tasks.spawn("CNI files", this().keep_cni_files()),
+            tasks.spawn(
+                "checking pods",
+                this().check_pods(context.endpoints.clone()),
+            ),
             tasks.keep(
                 "watching this Node",
-                own().wait_for_discard(Arc::clone(&context.store)),
+                this().wait_for_discard(Arc::clone(&context.store)),
             ),
             tasks.keep(
                 "reclaiming addresses",
-                reclaim::Reclaimer::new(own(), context).run(),
+                reclaim::Reclaimer::new(this(), context).run(),
             ),
         ];
-        all.extend(
+        started.extend(
             self.policy_objects
                 .iter()
-                .flat_map(|it| it.start(&self.nodes, context)),
+                .flat_map(|objects| objects.start(&self.nodes, context)),
         );
-        all
+        started
     }
 
-    /// Waits until a new pod on this node asks for the daemon's place.
+    /// Waits until a new pod on this node asks to replace the daemon.
     pub(crate) async fn asked_to_give_way(&self) {
         self.asked_to_give_way.notified().await;
     }
@@ -204,14 +211,14 @@ impl Kubernetes {
     /// Replaces the evidence for a kind of health condition.
     fn set_findings(&self, kind: Kind, evidence: impl IntoIterator<Item = String>) {
         let mut findings = locked(&self.findings);
-        findings.retain(|it| it.kind != kind);
-        findings.extend(evidence.into_iter().map(|it| Condition::new(kind, it)));
+        findings.retain(|finding| finding.kind != kind);
+        findings.extend(evidence.into_iter().map(|text| Condition::new(kind, text)));
     }
 }
 
 impl RuntimeSource for Kubernetes {
     fn describe(&self, status: &mut RuntimeStatus) {
-        status.policy = self.policies().map(|it| it.counters());
+        status.policy = self.policies().map(|policies| policies.counters());
     }
 
     fn explain_policy(
@@ -248,7 +255,11 @@ impl RuntimeSource for Kubernetes {
         failed
             .chain(obstacle.map(|why| Condition::new(Kind::KubernetesNotReady, why)))
             .chain(locked(&self.findings).clone())
-            .chain(self.policies().into_iter().flat_map(|it| it.conditions()))
+            .chain(
+                self.policies()
+                    .into_iter()
+                    .flat_map(|policies| policies.conditions()),
+            )
             .collect()
     }
 }

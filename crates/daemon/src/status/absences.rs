@@ -31,7 +31,7 @@ const NOTICE_SECS: u64 = 30;
 const TOLERANCE_SECS: u64 = 70;
 /// The most records. Beyond that, the oldest that is not a loss goes first.
 pub(crate) const RECORDS_MAX: usize = 1024;
-/// The DNS names of so many peers are kept, and at most so many of each.
+/// The most peers whose DNS names are kept, and the most names of each.
 const NAMED_PEERS_MAX: usize = 16;
 const NAMES_MAX: usize = 256;
 const NICKNAME_CHARS_MAX: usize = 128;
@@ -94,7 +94,7 @@ impl Absences {
         });
         Self {
             records: kept
-                .filter_map(|(name, it)| Some((name.parse().ok()?, it)))
+                .filter_map(|(name, absence)| Some((name.parse().ok()?, absence)))
                 .collect(),
             ..Self::default()
         }
@@ -102,14 +102,19 @@ impl Absences {
 
     /// Returns the stored form.
     pub(crate) fn stored(&self) -> BTreeMap<String, Absence> {
-        let all = self.records.iter();
-        all.map(|(name, it)| (name.to_string(), it.clone()))
+        self.records
+            .iter()
+            .map(|(name, absence)| (name.to_string(), absence.clone()))
             .collect()
     }
 
     /// Records who has gone and who has returned.
     pub(crate) fn observe(&mut self, seen: &Observation<'_>, now: u64) {
-        let owns = |peer: &PeerName| seen.owners.as_ref().is_some_and(|it| it.contains_key(peer));
+        let owns = |peer: &PeerName| {
+            seen.owners
+                .as_ref()
+                .is_some_and(|owners| owners.contains_key(peer))
+        };
         let before = self.present.take();
         let described = |(peer, nickname, _): &(PeerName, &str, bool)| {
             // The direct connection can end before the route through a relay does.
@@ -123,11 +128,13 @@ impl Absences {
         };
         let routed = seen.peers.iter().filter(|(.., has_route)| *has_route);
         let present = BTreeMap::from_iter(routed.map(described));
+
         // After a handover, the topology can have a peer that the previous process has just lost.
         let in_topology = before
             .is_none()
             .then(|| seen.peers.iter().map(described).collect());
         let before = before.or(in_topology).unwrap_or_default();
+
         self.announced.retain(|_, (_, at)| now < *at + NOTICE_SECS);
         self.records.retain(|peer, _| !present.contains_key(peer));
         for (peer, presence) in before {
@@ -148,6 +155,7 @@ impl Absences {
             };
             self.insert(peer, absence);
         }
+
         // An owner without a nickname is a seed that has never run.
         let owners = seen.owners.iter().flatten();
         for (peer, nickname) in owners.filter(|(_, nickname)| !nickname.is_empty()) {
@@ -158,6 +166,7 @@ impl Absences {
                 self.insert(*peer, Absence::inferred(nickname, now));
             }
         }
+
         for (peer, absence) in &mut self.records {
             absence.since = absence.since.min(now);
             absence.was_owner |= owns(peer);
@@ -168,16 +177,18 @@ impl Absences {
         self.present = Some(present);
     }
 
-    /// Takes over what another peer knows of an absent peer, if that is newer.
+    /// Adopts another peer's notice about an absent peer, if it is newer than this host's record.
     pub(crate) fn merge(&mut self, notice: &AbsenceNotice, now: u64) {
         let Ok(peer) = notice.name.parse::<PeerName>() else {
             return;
         };
-        let (cause, since) = (notice.cause, now.saturating_sub(notice.age_secs));
-        let is_ahead = cause != AbsenceCause::Lost && notice.age_secs == 0;
+
+        let cause = notice.cause;
+        let since = now.saturating_sub(notice.age_secs);
+        let is_advance_notice = cause != AbsenceCause::Lost && notice.age_secs == 0;
         let has_record = self.records.contains_key(&peer);
         let is_from_rmpeer = has_record && cause == AbsenceCause::Removed;
-        if is_ahead && !is_from_rmpeer && self.announced.len() < RECORDS_MAX {
+        if is_advance_notice && !is_from_rmpeer && self.announced.len() < RECORDS_MAX {
             // A host that is reset announces its removal, and then its stop.
             let is_removed = |(earlier, _): &(AbsenceCause, u64)| *earlier == AbsenceCause::Removed;
             if !self.announced.get(&peer).is_some_and(is_removed) {
@@ -188,13 +199,15 @@ impl Absences {
                 return;
             }
         }
+
         if self
             .present
             .as_ref()
-            .is_some_and(|it| it.contains_key(&peer))
+            .is_some_and(|present| present.contains_key(&peer))
         {
             return;
         }
+
         let Some(known) = self.records.get_mut(&peer) else {
             let absence = Absence {
                 nickname: bounded(&notice.nickname),
@@ -207,10 +220,13 @@ impl Absences {
             };
             return self.insert(peer, absence);
         };
+
         let is_later = since > known.since + TOLERANCE_SECS;
         let is_better = known.is_inferred && (cause != known.cause || since < known.since);
         if is_better || is_later || (cause > known.cause && since + TOLERANCE_SECS >= known.since) {
-            (known.cause, known.since, known.is_inferred) = (cause, since, false);
+            known.cause = cause;
+            known.since = since;
+            known.is_inferred = false;
             if cause == AbsenceCause::Removed {
                 known.names.clear();
             }
@@ -220,8 +236,9 @@ impl Absences {
     /// Marks the absent peer with this name or unique nickname as removed, and returns the notice for other peers.
     pub(crate) fn remove(&mut self, word: &str, now: u64) -> Option<AbsenceNotice> {
         let name = word.parse::<PeerName>().ok();
-        let mut meant = self.records.iter_mut().filter(|(peer, it)| {
-            it.cause != AbsenceCause::Removed && (Some(**peer) == name || it.nickname == word)
+        let mut meant = self.records.iter_mut().filter(|(peer, absence)| {
+            absence.cause != AbsenceCause::Removed
+                && (Some(**peer) == name || absence.nickname == word)
         });
         let (peer, absence) = meant.next().filter(|_| meant.next().is_none())?;
         absence.remove(now);
@@ -230,30 +247,41 @@ impl Absences {
 
     /// Returns all records, for another peer.
     pub(crate) fn notices(&self, now: u64) -> Vec<AbsenceNotice> {
-        let all = self.records.iter().filter(|(_, it)| !it.is_inferred);
-        all.map(|(peer, it)| it.notice(*peer, now)).collect()
+        let observed = self
+            .records
+            .iter()
+            .filter(|(_, absence)| !absence.is_inferred);
+        observed
+            .map(|(peer, absence)| absence.notice(*peer, now))
+            .collect()
     }
 
     /// Returns the peers that are lost or stopped. A peer that responds on its TCP link is neither.
     pub(crate) fn absent(&self, node: &NodeStatus, now: u64) -> Vec<(PeerName, Absence)> {
         let links = node.mesh.connections.iter();
-        let alive = links.filter(|it| it.response != Response::Silent);
-        let alive = BTreeSet::from_iter(alive.map(|it| it.remote));
+        let alive = links.filter(|link| link.response != Response::Silent);
+        let alive = BTreeSet::from_iter(alive.map(|link| link.remote));
         let owners = owners(node);
-        let is_reported = |(peer, it): &(&PeerName, &Absence)| {
-            let grace = match it.cause {
-                AbsenceCause::Lost if it.is_inferred => UNSEEN_GRACE_SECS,
+
+        let is_reported = |(peer, absence): &(&PeerName, &Absence)| {
+            let grace = match absence.cause {
+                AbsenceCause::Lost if absence.is_inferred => UNSEEN_GRACE_SECS,
                 AbsenceCause::Lost => GRACE_SECS,
                 AbsenceCause::Restarting => RESTART_GRACE_SECS,
                 AbsenceCause::Stopped => 0,
                 AbsenceCause::Removed => return false,
             };
-            let is_removed =
-                it.was_owner && owners.as_ref().is_some_and(|it| !it.contains_key(peer));
-            it.since + grace <= now && !alive.contains(peer) && !is_removed
+            let is_removed = absence.was_owner
+                && owners
+                    .as_ref()
+                    .is_some_and(|owners| !owners.contains_key(peer));
+            absence.since + grace <= now && !alive.contains(peer) && !is_removed
         };
+
         let reported = self.records.iter().filter(is_reported);
-        reported.map(|(peer, it)| (*peer, it.clone())).collect()
+        reported
+            .map(|(peer, absence)| (*peer, absence.clone()))
+            .collect()
     }
 
     /// Returns whether the peer was reset or removed, and has not returned.
@@ -264,27 +292,36 @@ impl Absences {
 
     /// Returns whether this host has a route to any other.
     pub(crate) fn reaches_anybody(&self) -> bool {
-        self.present.as_ref().is_some_and(|it| !it.is_empty())
+        self.present
+            .as_ref()
+            .is_some_and(|present| !present.is_empty())
     }
 
-    /// Returns whether the names of one more peer may be kept. Those of a stopped peer give way.
+    /// Returns whether the names of one more peer may be kept. To make room, it drops those of the peer that stopped first.
     fn make_room_for_names(&mut self) -> bool {
-        let mut named = Vec::from_iter(self.records.values_mut().filter(|it| !it.names.is_empty()));
+        let mut named = Vec::from_iter(
+            self.records
+                .values_mut()
+                .filter(|absence| !absence.names.is_empty()),
+        );
         if named.len() < NAMED_PEERS_MAX {
             return true;
         }
-        let stopped = named.iter_mut().filter(|it| !it.is_lost());
-        stopped
-            .min_by_key(|it| it.since)
-            .map(|it| it.names.clear())
-            .is_some()
+        let stopped = named.iter_mut().filter(|absence| !absence.is_lost());
+        let Some(oldest) = stopped.min_by_key(|absence| absence.since) else {
+            return false;
+        };
+        oldest.names.clear();
+        true
     }
 
     fn insert(&mut self, peer: PeerName, absence: Absence) {
         self.records.insert(peer, absence);
         if self.records.len() > RECORDS_MAX {
-            let all = self.records.iter();
-            let oldest = all.min_by_key(|(_, it)| (it.is_lost(), it.since));
+            let oldest = self
+                .records
+                .iter()
+                .min_by_key(|(_, absence)| (absence.is_lost(), absence.since));
             let oldest = oldest.map(|(peer, _)| *peer);
             self.records.retain(|peer, _| Some(*peer) != oldest);
         }
@@ -322,7 +359,8 @@ impl Absence {
 
     fn remove(&mut self, now: u64) {
         if self.cause != AbsenceCause::Removed {
-            (self.cause, self.since) = (AbsenceCause::Removed, now);
+            self.cause = AbsenceCause::Removed;
+            self.since = now;
             self.names.clear();
         }
     }
@@ -342,35 +380,46 @@ pub(crate) fn find_container<'a>(
     absent: &'a [(PeerName, Absence)],
     word: &str,
 ) -> Option<(&'a (PeerName, Absence), &'a ContainerName)> {
-    let (address, wanted) = (word.parse().ok(), word.trim_end_matches('.'));
-    let is_meant = |(hostname, its): &&ContainerName| {
+    let address = word.parse().ok();
+    let wanted = word.trim_end_matches('.');
+    let is_meant = |(hostname, named_address): &&ContainerName| {
         let short = hostname.split('.').take(1);
         let mut forms = short.chain([hostname.trim_end_matches('.')]);
-        Some(*its) == address || forms.any(|form| form.eq_ignore_ascii_case(wanted))
+        Some(*named_address) == address || forms.any(|form| form.eq_ignore_ascii_case(wanted))
     };
-    let all = absent.iter();
-    let found = all.filter_map(|it| Some((it, it.1.names.iter().find(is_meant)?)));
+
+    let found = absent
+        .iter()
+        .filter_map(|record| Some((record, record.1.names.iter().find(is_meant)?)));
     found.max_by_key(|((_, absence), _)| absence.since)
 }
 
 /// Returns the other owners of addresses with their nicknames, if there is a ring.
 pub(crate) fn owners(node: &NodeStatus) -> Option<BTreeMap<PeerName, &str>> {
     let entries = node.ipam.as_ref()?.entries.as_ref()?;
-    let others = entries.iter().filter(|it| it.peer != node.mesh.name);
-    Some(others.map(|it| (it.peer, it.nickname.as_str())).collect())
+    let others = entries.iter().filter(|entry| entry.peer != node.mesh.name);
+    Some(
+        others
+            .map(|entry| (entry.peer, entry.nickname.as_str()))
+            .collect(),
+    )
 }
 
 /// Returns a condition for each lost peer. A host that has lost several and reaches none is probably cut off itself.
 pub(super) fn conditions(absent: &[(PeerName, Absence)], reaches_anybody: bool) -> Vec<Condition> {
-    let lost = Vec::from_iter(absent.iter().filter(|(_, it)| it.is_lost()));
+    let lost = Vec::from_iter(absent.iter().filter(|(_, absence)| absence.is_lost()));
     let remark = if lost.len() > 1 && !reaches_anybody {
         ", and no other peer is reachable either, so this host may be the one that is cut off"
     } else {
         ""
     };
-    let condition = |(peer, it): &(PeerName, Absence)| {
-        let evidence = format!("{peer}({}) {}{remark}", it.nickname, it.predicate());
-        Condition::new(Kind::PeerLost, evidence).about(format!("{peer} {}", it.since))
+    let condition = |(peer, absence): &(PeerName, Absence)| {
+        let evidence = format!(
+            "{peer}({}) {}{remark}",
+            absence.nickname,
+            absence.predicate()
+        );
+        Condition::new(Kind::PeerLost, evidence).about(format!("{peer} {}", absence.since))
     };
     lost.into_iter().map(condition).collect()
 }

@@ -49,9 +49,16 @@ impl Acknowledgements {
 
     /// Returns the conditions that are not acknowledged, and those that are.
     pub(super) fn split(&mut self, found: Vec<Condition>, now: Instant) -> [Vec<Condition>; 2] {
-        let mut is_open = |it: &Condition| self.0.get_mut(&key(it)).map(|at| *at = now).is_none();
-        let (open, acknowledged) = found.into_iter().partition(|it| is_open(it));
-        self.0.retain(|_, at| now < *at + MEMORY);
+        let (acknowledged, open) = found.into_iter().partition(|condition| {
+            let Some(last_present) = self.0.get_mut(&key(condition)) else {
+                return false;
+            };
+            *last_present = now;
+            true
+        });
+
+        self.0
+            .retain(|_, last_present| now < *last_present + MEMORY);
         [open, acknowledged]
     }
 
@@ -67,11 +74,12 @@ impl Acknowledgements {
         if kind.severity() == Severity::Critical {
             return Err(AcknowledgeError::Critical(kind.id()));
         }
+
         let word = request.word.as_deref();
-        found.retain(|it| {
-            it.kind == kind
-                && word.is_none_or(|word| has_word(&it.evidence, word))
-                && (!request.undo || self.0.contains_key(&key(it)))
+        found.retain(|condition| {
+            condition.kind == kind
+                && word.is_none_or(|word| has_word(&condition.evidence, word))
+                && (!request.undo || self.0.contains_key(&key(condition)))
         });
         if found.is_empty() {
             let state = if request.undo { "acknowledged " } else { "" };
@@ -83,12 +91,16 @@ impl Acknowledgements {
             );
             return Err(AcknowledgeError::NoMatch(what));
         }
+
         if request.undo {
-            found.iter().for_each(|it| _ = self.0.remove(&key(it)));
+            for condition in &found {
+                self.0.remove(&key(condition));
+            }
         } else if self.0.len() + found.len() > ACKNOWLEDGEMENTS_MAX {
             return Err(AcknowledgeError::TooMany);
         } else {
-            self.0.extend(found.iter().map(|it| (key(it), now)));
+            self.0
+                .extend(found.iter().map(|condition| (key(condition), now)));
         }
         Ok(found)
     }
@@ -99,7 +111,7 @@ fn key(condition: &Condition) -> Key {
     let without_numbers = || {
         condition
             .evidence
-            .replace(|it: char| it.is_ascii_digit(), "")
+            .replace(|character: char| character.is_ascii_digit(), "")
     };
     let subject = condition.subject.clone().unwrap_or_else(without_numbers);
     (condition.kind.id().to_owned(), subject)
@@ -107,9 +119,12 @@ fn key(condition: &Condition) -> Key {
 
 /// Returns whether the text has this word, so that `h1` does not match `h10`.
 fn has_word(text: &str, word: &str) -> bool {
-    let is_boundary = |it: Option<char>| it.is_none_or(|it| !it.is_alphanumeric() && it != '-');
+    let is_boundary = |adjacent: Option<char>| {
+        adjacent.is_none_or(|character| !character.is_alphanumeric() && character != '-')
+    };
     text.match_indices(word).any(|(at, _)| {
-        let (before, after) = (&text[..at], &text[at + word.len()..]);
+        let before = &text[..at];
+        let after = &text[at + word.len()..];
         !word.is_empty()
             && is_boundary(before.chars().next_back())
             && is_boundary(after.chars().next())

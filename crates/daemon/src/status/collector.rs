@@ -63,16 +63,20 @@ impl Collector {
         self: &Arc<Self>,
         request: Acknowledge,
     ) -> Result<Result<Vec<Condition>, AcknowledgeError>, Stopped> {
-        let (this, snapshot) = (Arc::clone(self), self.sources.driver.snapshot().await?);
+        let this = Arc::clone(self);
+        let snapshot = self.sources.driver.snapshot().await?;
         let apply = move || {
-            let (sources, now) = (&this.sources, clock::now());
+            let sources = &this.sources;
+            let now = clock::now();
             let found = sources.all_conditions(&snapshot.own_status(now));
             let matched = sources
                 .records
                 .acknowledgements()
                 .apply(&request, found, now)?;
             sources.records.save();
-            let (id, count, undo) = (request.id, matched.len(), request.undo);
+            let id = request.id;
+            let count = matched.len();
+            let undo = request.undo;
             tracing::info!(id, count, undo, "asked to acknowledge");
             Ok(matched)
         };
@@ -92,7 +96,7 @@ impl Collector {
     /// Checks the health conditions until the node stops, so that they are logged even if nobody asks for the status.
     pub(crate) async fn watch(self: Arc<Self>) {
         loop {
-            let at = clock::now();
+            let began = clock::now();
             let Ok(snapshot) = self.sources.driver.snapshot().await else {
                 return;
             };
@@ -101,7 +105,7 @@ impl Collector {
                 let node = snapshot.own_status(clock::now());
                 this.sources.check_underlay(&node);
                 let [conditions, acknowledged] = this.sources.conditions(&node);
-                this.log.update(&conditions, &acknowledged, at);
+                this.log.update(&conditions, &acknowledged, began);
                 this.checked.send_replace(conditions);
             })
             .await;
@@ -122,21 +126,22 @@ impl Collector {
         self.full_with(permit(&self.readers).await, format).await
     }
 
-    /// Like [`full`](Self::full), for a caller that limits its own concurrency with `turn`.
+    /// Like [`full`](Self::full), for a caller that limits its own concurrency with `held_permit`.
     pub(crate) async fn full_with<T: Send + 'static>(
         self: &Arc<Self>,
-        turn: OwnedSemaphorePermit,
+        held_permit: OwnedSemaphorePermit,
         format: impl FnOnce(Status) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
-        let (at, this) = (clock::now(), Arc::clone(self));
+        let began = clock::now();
+        let this = Arc::clone(self);
         let snapshot = self.sources.driver.snapshot().await?;
-        let formatted = blocking(turn, move || {
+        let formatted = blocking(held_permit, move || {
             let node = snapshot.status(clock::now());
             // The snapshot shares memory with the node, so it is not kept during the formatting.
             drop(snapshot);
             let status = this.sources.read_full(node);
             this.log
-                .update(&status.conditions, &status.acknowledged, at);
+                .update(&status.conditions, &status.acknowledged, began);
             format(status)
         });
         Ok(formatted.await)
@@ -147,9 +152,10 @@ impl Collector {
         self: &Arc<Self>,
         format: impl FnOnce(Status) -> T + Send + 'static,
     ) -> Result<T, Stopped> {
-        let (turn, this) = (permit(&self.readers).await, Arc::clone(self));
+        let held_permit = permit(&self.readers).await;
+        let this = Arc::clone(self);
         let snapshot = self.sources.driver.snapshot().await?;
-        Ok(blocking(turn, move || {
+        Ok(blocking(held_permit, move || {
             format(this.sources.read(snapshot.own_status(clock::now()), &[]))
         })
         .await)
@@ -163,7 +169,7 @@ impl Collector {
     ) -> Option<Explanation> {
         let mut runtimes = self.sources.runtimes.iter();
         runtimes
-            .find_map(|it| it.explain_policy(ends.map(str::to_owned), port.clone()))?
+            .find_map(|runtime| runtime.explain_policy(ends.map(str::to_owned), port.clone()))?
             .await
     }
 
@@ -173,7 +179,7 @@ impl Collector {
             .sources
             .runtimes
             .iter()
-            .find_map(|it| it.rules_of(question))
+            .find_map(|runtime| runtime.rules_of(question))
         {
             Some(reply) => reply.await,
             None => RulesReply::default(),
@@ -183,19 +189,22 @@ impl Collector {
     /// Returns those of the addresses that pods of this host have. `None` if no runtime can tell.
     pub(crate) fn pods_at(&self, addresses: &[Ipv4Addr]) -> Option<Vec<PodAddress>> {
         let mut runtimes = self.sources.runtimes.iter();
-        runtimes.find_map(|it| it.pods_at(addresses))
+        runtimes.find_map(|runtime| runtime.pods_at(addresses))
     }
 
     /// Reads the status without the topology, and formats it as metrics.
     pub(crate) async fn metrics(self: &Arc<Self>) -> Result<String, Stopped> {
-        let turn = permit(&self.readers).await;
-        let (at, this, driver) = (clock::now(), Arc::clone(self), &self.sources.driver);
+        let held_permit = permit(&self.readers).await;
+        let began = clock::now();
+        let this = Arc::clone(self);
+        let driver = &self.sources.driver;
         let (snapshot, counts) = tokio::try_join!(driver.snapshot(), driver.counts())?;
-        let formatted = blocking(turn, move || {
-            let (node, cni) = (snapshot.own_status(clock::now()), this.cni_calls.totals());
+        let formatted = blocking(held_permit, move || {
+            let node = snapshot.own_status(clock::now());
+            let cni = this.cni_calls.totals();
             let status = this.sources.read_for_metrics(node, &counts, cni);
             this.log
-                .update(&status.conditions, &status.acknowledged, at);
+                .update(&status.conditions, &status.acknowledged, began);
             super::metrics::render(&status)
         });
         Ok(formatted.await)
@@ -220,24 +229,24 @@ async fn names_in_turn<T: Send + 'static>(
     readers: &Arc<Semaphore>,
     format: impl FnOnce(&NamesSnapshot) -> T + Send + 'static,
 ) -> Result<Option<T>, Stopped> {
-    let turn = permit(readers).await;
+    let held_permit = permit(readers).await;
     let snapshot = driver.snapshot().await?;
-    Ok(blocking(turn, move || snapshot.names().map(format)).await)
+    Ok(blocking(held_permit, move || snapshot.names().map(format)).await)
 }
 
 /// Waits for a permit of a semaphore that is never closed.
-pub(crate) async fn permit(of: &Arc<Semaphore>) -> OwnedSemaphorePermit {
-    let permit = Arc::clone(of).acquire_owned().await;
+pub(crate) async fn permit(semaphore: &Arc<Semaphore>) -> OwnedSemaphorePermit {
+    let permit = Arc::clone(semaphore).acquire_owned().await;
     permit.expect("it is never closed")
 }
 
 /// Runs `work` on a blocking thread. The permit is held until it ends, even if the caller has gone.
 async fn blocking<T: Send + 'static>(
-    turn: OwnedSemaphorePermit,
+    held_permit: OwnedSemaphorePermit,
     work: impl FnOnce() -> T + Send + 'static,
 ) -> T {
     task::run_blocking(move || {
-        let _turn = turn;
+        let _permit = held_permit;
         work()
     })
     .await

@@ -42,23 +42,28 @@ pub(crate) fn of_node(status: &NodeStatus, removed: &BTreeSet<IpAddr>) -> Vec<Co
 
 fn of_addresses(status: &IpamStatus) -> Vec<Condition> {
     let contested = status.contested.iter().map(|contest| {
-        let (ours, theirs) = (contest.ours, contest.theirs);
+        let ours = contest.ours;
+        let theirs = contest.theirs;
         let range = range_in_words(contest.range);
         format!("both {ours} and {theirs} are reported to own {range}")
     });
+
     let clashes = status.displaced.iter().filter_map(|displaced| {
-        let (address, ident) = (displaced.cidr, &displaced.ident);
+        let address = displaced.cidr;
+        let ident = &displaced.ident;
         let clash = displaced.clash.as_ref()?;
         Some(printable(&format!("{address} of {ident}: {clash}")))
     });
     let contested = contested.chain(clashes);
     let contested = contested.map(|what| Condition::new(Kind::AddressesContested, what));
+
     let refused = refused_rings(status).map(|mut what| {
         if what.starts_with("IP allocation was seeded by different peers") {
             what.insert_str(0, "two networks that were started separately are connected, so addresses may collide: ");
         }
         Condition::new(Kind::RangesDiffer, what)
     });
+
     contested
         .chain(owned_elsewhere(status))
         .chain(refused)
@@ -67,13 +72,18 @@ fn of_addresses(status: &IpamStatus) -> Vec<Condition> {
 
 /// Returns the conditions for addresses in use here whose owner has neither donated nor refused them.
 fn owned_elsewhere(status: &IpamStatus) -> impl Iterator<Item = Condition> {
-    let open = status.displaced.iter().filter(|it| it.clash.is_none());
+    let open = status
+        .displaced
+        .iter()
+        .filter(|displaced| displaced.clash.is_none());
     open.filter_map(|displaced| {
-        let (cidr, ident) = (displaced.cidr, &displaced.ident);
+        let cidr = displaced.cidr;
+        let ident = &displaced.ident;
         let address = cidr.address().to_bits();
         let mut entries = status.entries.iter().flatten();
         let owner = entries.find(|entry| address.wrapping_sub(entry.token) < entry.size)?;
-        let (name, nickname) = (owner.peer, &owner.nickname);
+        let name = owner.peer;
+        let nickname = &owner.nickname;
         let what = format!(
             "{cidr} of {ident} belongs to peer {name}({nickname}), which has not released it"
         );
@@ -86,11 +96,12 @@ fn owned_elsewhere(status: &IpamStatus) -> impl Iterator<Item = Condition> {
 
 /// Returns each distinct reason why a ring was rejected, with the peers that sent it.
 pub(crate) fn refused_rings(status: &IpamStatus) -> impl Iterator<Item = String> {
-    let mut tellers = BTreeMap::<&str, Vec<&Peer>>::new();
+    let mut reporters = BTreeMap::<&str, Vec<&Peer>>::new();
     for (peer, text) in status.refused.iter().chain(&status.refused_earlier) {
-        tellers.entry(text).or_default().push(peer);
+        reporters.entry(text).or_default().push(peer);
     }
-    let lines = tellers.into_iter().map(|(text, peers)| match peers[..] {
+
+    let lines = reporters.into_iter().map(|(text, peers)| match peers[..] {
         [peer] => format!("{text}, reported by {peer}"),
         [peer, ..] => format!("{text}, reported by {peer} and {} more", peers.len() - 1),
         [] => text.to_owned(),
@@ -129,17 +140,21 @@ impl BlockedPeers {
     ) -> Vec<Condition> {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, (_, at)| now < *at + Self::MEMORY);
+
         let links = status.mesh.connections.iter();
-        let settled = links.filter(|it| it.established || it.response != Response::Responding);
-        for peer in settled.map(|it| it.remote).chain(absent) {
+        let settled =
+            links.filter(|link| link.established || link.response != Response::Responding);
+        for peer in settled.map(|link| link.remote).chain(absent) {
             known.remove(&peer);
         }
+
         known.extend(of_tunnels(status, port).map(|(peer, condition)| (peer, (condition, now))));
         for tunnel in &status.tunnels {
             if super::loss::is_unreliable(tunnel, now) {
                 known.remove(&tunnel.remote);
             }
         }
+
         known
             .values()
             .map(|(condition, _)| condition.clone())
@@ -148,7 +163,8 @@ impl BlockedPeers {
 }
 
 fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerName, Condition)> {
-    let connections = BTreeMap::from_iter(status.mesh.connections.iter().map(|it| (it.link, it)));
+    let connections =
+        BTreeMap::from_iter(status.mesh.connections.iter().map(|link| (link.link, link)));
     status.tunnels.iter().filter_map(move |tunnel| {
         let way = match tunnel.reason {
             SelectionReason::BlockedOut => "to",
@@ -167,16 +183,19 @@ fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerN
             | SelectionReason::PreferredRecovering(_)
             | SelectionReason::PreferredBlocked(_) => return None,
         };
+
         let connection = connections.get(&tunnel.link)?;
-        let (name, nickname) = (connection.remote, &connection.remote_nickname);
+        let name = connection.remote;
+        let nickname = &connection.remote_nickname;
         let address = connection.remote_address.ip();
-        let is_theirs = connection.outbound && tunnel.reason != SelectionReason::BlockedIn;
-        let first = if is_theirs {
+        let uses_their_ports = connection.outbound && tunnel.reason != SelectionReason::BlockedIn;
+        let first = if uses_their_ports {
             connection.remote_address.port()
         } else {
             own_port
         };
         let last = first.saturating_add(2);
+
         let what = format!("UDP traffic {way} {name}({nickname}) at {address} is blocked");
         // The remedy names the default ports.
         let what = if first == DEFAULT_PORT {
@@ -266,15 +285,17 @@ impl ConditionLog {
         if Some(at) < logged.checked_at {
             return;
         }
+
         for kind in Kind::monitored() {
             let first = found.iter().find(|condition| condition.kind == kind);
             match (logged.kinds.contains(&kind), first) {
                 (false, Some(condition)) => log(condition),
-                (true, None) if acknowledged.iter().any(|it| it.kind == kind) => {}
+                (true, None) if acknowledged.iter().any(|condition| condition.kind == kind) => {}
                 (true, None) => tracing::info!("Trouble is over: [{}]", kind.id()),
                 (true, Some(_)) | (false, None) => {}
             }
         }
+
         logged.checked_at = Some(at);
         logged.kinds = found.iter().map(|condition| condition.kind).collect();
     }

@@ -59,7 +59,7 @@ pub(crate) struct Peer {
     pub(crate) nickname: String,
     /// The neighbour that relays frames to this peer, if it is not reached directly.
     pub(crate) relay: Option<PeerName>,
-    /// Why it is not, as a stable word.
+    /// Why it is not reached directly, as a stable keyword.
     pub(crate) relay_reason: Option<&'static str>,
 }
 
@@ -79,27 +79,39 @@ impl Connections {
         sessions: &BTreeMap<LinkId, WireguardSession>,
         now: Instant,
     ) -> Self {
-        let (mesh, topology) = (&node.mesh, Topology::new(&node.mesh));
-        let tunnels: BTreeMap<_, _> = node.tunnels.iter().map(|it| (it.link, it)).collect();
-        let traffic: BTreeMap<_, _> = traffic.iter().map(|it| (it.link, it)).collect();
+        let mesh = &node.mesh;
+        let topology = Topology::new(&node.mesh);
+        let tunnels: BTreeMap<_, _> = node
+            .tunnels
+            .iter()
+            .map(|tunnel| (tunnel.link, tunnel))
+            .collect();
+        let traffic: BTreeMap<_, _> = traffic
+            .iter()
+            .map(|traffic| (traffic.link, traffic))
+            .collect();
+
         let links = mesh.connections.iter().map(|connection| {
             let id = connection.link;
-            let (tunnel, traffic) = (tunnels.get(&id).copied(), traffic.get(&id).copied());
+            let tunnel = tunnels.get(&id).copied();
+            let traffic = traffic.get(&id).copied();
             (
                 id,
                 Link::new(connection, tunnel, traffic, sessions.get(&id).copied(), now),
             )
         });
+
         let names = mesh
             .peers
             .iter()
             .map(|peer| peer.name)
             .chain(topology.relayed());
         let peers = names.map(|name| {
-            let (nickname, relay) = (topology.nickname(name).to_owned(), topology.relay(name));
+            let nickname = topology.nickname(name).to_owned();
+            let relay = topology.relay(name);
             let relay_reason = relay
                 .and_then(|_| mesh.relay_reasons.get(&name))
-                .map(|it| it.as_str());
+                .map(|reason| reason.as_str());
             (
                 name,
                 Peer {
@@ -109,17 +121,23 @@ impl Connections {
                 },
             )
         });
+
         let targets = mesh.targets.iter().map(|target| Target {
             status: target.clone(),
             relayed_peer: topology
                 .listener(target.address)
                 .filter(|peer| topology.relay(*peer).is_some()),
         });
+
         Self {
             links: links.collect(),
             peers: peers.collect(),
             targets: targets.collect(),
-            order: mesh.connections.iter().map(|it| it.link).collect(),
+            order: mesh
+                .connections
+                .iter()
+                .map(|connection| connection.link)
+                .collect(),
         }
     }
 
@@ -171,9 +189,13 @@ impl Link {
             is_kernel: pairing.is_kernel,
             session,
         });
-        let pulse = tunnel.map(|tunnel| tunnel.liveness).unwrap_or_default();
-        let probed = pulse.heard_at.map(|at| now.saturating_duration_since(at));
-        let framed = traffic.and_then(|traffic| traffic.since_last_frame);
+
+        let liveness = tunnel.map(|tunnel| tunnel.liveness).unwrap_or_default();
+        let since_probe = liveness
+            .heard_at
+            .map(|at| now.saturating_duration_since(at));
+        let since_frame = traffic.and_then(|traffic| traffic.since_last_frame);
+
         let keys = match wireguard.and_then(|wireguard| wireguard.session) {
             // For WireGuard, a renewal counts once a handshake with the new key has completed.
             Some(session) => session.key.map(|(renewals, age)| Keys { renewals, age }),
@@ -182,14 +204,15 @@ impl Link {
                 age: now.saturating_duration_since(keys.since),
             }),
         };
+
         Self {
             connection: connection.clone(),
             tunnel: tunnel.cloned(),
             traffic: traffic
                 .map(|traffic| traffic.counters.clone())
                 .unwrap_or_default(),
-            rtt: pulse.rtt.filter(|_| connection.established),
-            silence: probed.into_iter().chain(framed).min(),
+            rtt: liveness.rtt.filter(|_| connection.established),
+            silence: since_probe.into_iter().chain(since_frame).min(),
             keys,
             wireguard,
         }

@@ -37,7 +37,8 @@ impl LastAddresses {
 
     /// Returns the addresses at which only removed peers were seen. Behind a NAT, a remaining peer can have the same one.
     pub(crate) fn of_removed(&self, is_removed: impl Fn(PeerName) -> bool) -> BTreeSet<IpAddr> {
-        let (mut removed, mut remaining) = (BTreeSet::new(), BTreeSet::new());
+        let mut removed = BTreeSet::new();
+        let mut remaining = BTreeSet::new();
         for (name, address) in &self.0 {
             if name.parse().is_ok_and(&is_removed) {
                 removed.insert(*address);

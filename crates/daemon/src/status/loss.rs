@@ -12,7 +12,7 @@ use report::health::{Condition, Kind};
 
 use super::connections::micros;
 
-/// A full link is a health condition from this loss in percent, or from this delay. Less is what TCP causes in any transfer.
+/// The loss in percent and the queueing delay from which a full link is a health condition. TCP causes less in any transfer.
 const FULL_LOSS_PERCENT: u32 = 5;
 const FULL_DELAY: Duration = Duration::from_millis(100);
 
@@ -37,14 +37,17 @@ pub(super) fn is_unreliable(tunnel: &TunnelStatus, now: Instant) -> bool {
 
 /// Returns a condition for each link that is lossy, full or unstable.
 pub(super) fn conditions(node: &NodeStatus, now: Instant) -> Vec<Condition> {
-    let tunnels = BTreeMap::from_iter(node.tunnels.iter().map(|it| (it.link, it)));
+    let tunnels = BTreeMap::from_iter(node.tunnels.iter().map(|tunnel| (tunnel.link, tunnel)));
     let links = node.mesh.connections.iter();
-    let links = links.filter(|it| it.response != Response::Silent);
+    let links = links.filter(|link| link.response != Response::Silent);
     let mut found = Vec::from_iter(links.filter_map(|connection| {
         let tunnel = tunnels.get(&connection.link)?;
         condition(connection, tunnel).or_else(|| instability(connection, tunnel, now))
     }));
-    let lossy = found.iter().filter(|it| it.kind == Kind::PacketLoss);
+
+    let lossy = found
+        .iter()
+        .filter(|condition| condition.kind == Kind::PacketLoss);
     if found.len() > 1 && lossy.count() == node.mesh.connections.len() {
         for condition in &mut found {
             condition.evidence += "; the tunnels to all other peers lose packets too, so the fault is probably at this host";
@@ -59,8 +62,10 @@ fn instability(
     now: Instant,
 ) -> Option<Condition> {
     tunnel.loss.unstable_until.filter(|until| now < *until)?;
-    let (name, nickname) = (connection.remote, &connection.remote_nickname);
-    let (address, minutes) = (connection.remote_address.ip(), UNSTABLE_TIME.as_secs() / 60);
+    let name = connection.remote;
+    let nickname = &connection.remote_nickname;
+    let address = connection.remote_address.ip();
+    let minutes = UNSTABLE_TIME.as_secs() / 60;
     let evidence = format!(
         "the path to {name}({nickname}) at {address} has failed at least {UNSTABLE_FAILURES} times in the last {minutes} minutes"
     );
@@ -69,15 +74,19 @@ fn instability(
 
 fn condition(connection: &ConnectionStatus, tunnel: &TunnelStatus) -> Option<Condition> {
     let avoided = tunnel.loss.avoided;
-    let avoided = avoided.filter(|(_, it)| it.quality == PathQuality::Lossy);
+    let avoided = avoided.filter(|(_, summary)| summary.quality == PathQuality::Lossy);
     // The TCP tunnel hides loss, and takes over while a lossy tunnel has failed.
     let is_hidden = tunnel.name == overlay::kind::Kind::Tcp.name();
     let avoided = avoided.or_else(|| tunnel.loss.lossy.filter(|_| is_hidden));
-    let avoided = avoided.map(|(kind, it)| (kind.name(), it));
-    let (kind, summary) = avoided.or_else(|| tunnel.loss.active.map(|it| (tunnel.name, it)))?;
-    let (name, nickname) = (connection.remote, &connection.remote_nickname);
+    let avoided = avoided.map(|(kind, summary)| (kind.name(), summary));
+    let (kind, summary) =
+        avoided.or_else(|| tunnel.loss.active.map(|summary| (tunnel.name, summary)))?;
+
+    let name = connection.remote;
+    let nickname = &connection.remote_nickname;
     let peer = format!("{name}({nickname}) at {}", connection.remote_address.ip());
     let loss = report::loss::counted(&value(summary));
+
     let condition = match summary.quality {
         PathQuality::Clean => return None,
         PathQuality::Lossy => {

@@ -25,6 +25,7 @@ pub(super) fn render(status: &Status) -> String {
     let counts = &status.totals;
     let mut text = String::new();
     connections(&mut text, counts);
+
     let name = "weave_connection_terminations_total";
     head(
         &mut text,
@@ -33,6 +34,7 @@ pub(super) fn render(status: &Status) -> String {
         "Number of peer-to-peer connections terminated.",
     );
     let _ = writeln!(text, "{name} {}", status.node.mesh.termination_count);
+
     allocation(&mut text, &counts.allocation);
     let entries = counts.own_names;
     gauge(
@@ -42,6 +44,7 @@ pub(super) fn render(status: &Status) -> String {
         entries,
     );
     flows(&mut text, counts.flows);
+
     let name = "weft_build_info";
     head(&mut text, name, "gauge", "Version of the daemon.");
     let _ = writeln!(
@@ -49,12 +52,14 @@ pub(super) fn render(status: &Status) -> String {
         "{name}{{version=\"{}\"}} 1",
         escape(status.daemon.version)
     );
+
     gauge(
         &mut text,
         "weft_peers",
         "Number of peers known, this one included.",
         counts.peers,
     );
+
     let name = "weft_state_commits_total";
     head(
         &mut text,
@@ -63,16 +68,18 @@ pub(super) fn render(status: &Status) -> String {
         "Transactions committed to the state file.",
     );
     let _ = writeln!(text, "{name} {}", status.daemon.state_commits);
+
     let name = "weft_wrong_passphrases_total";
     let help = "Handshakes that failed because the peer has a different passphrase.";
     head(&mut text, name, "counter", help);
     let _ = writeln!(text, "{name} {}", counts.wrong_passphrases);
+
     datapath::render(&mut text, &status.datapath, &counts.traffic);
     tunnels(&mut text, status);
     sparse_mesh(&mut text, &status.node.mesh);
     troubles(&mut text, &status.conditions);
     lost_and_acknowledged(&mut text, status);
-    questions(&mut text, &status.dns);
+    dns_queries(&mut text, &status.dns);
     cni::render(&mut text, &counts.cni);
     process(&mut text, &counts.process);
     text + &policy::render(&status.runtimes)
@@ -90,8 +97,13 @@ fn sparse_mesh(text: &mut String, mesh: &MeshStatus) {
     let help =
         "1 if this peer keeps only a few connections and makes others on demand, otherwise 0.";
     gauge(text, "weft_mesh_sparse", help, u8::from(mesh.is_sparse));
+
     let help = "Connections that are not part of the backbone.";
-    let count = mesh.connections.iter().filter(|it| !it.is_listed).count();
+    let count = mesh
+        .connections
+        .iter()
+        .filter(|link| !link.is_listed)
+        .count();
     gauge(text, "weft_on_demand_connections", help, count);
 }
 
@@ -104,6 +116,7 @@ fn tunnels(text: &mut String, status: &Status) {
             .traffic
             .contains_key(&tunnel.remote.to_string())
     });
+
     let name = "weft_connection_mtu_bytes";
     if !tunnels.is_empty() {
         head(
@@ -114,16 +127,19 @@ fn tunnels(text: &mut String, status: &Status) {
         );
     }
     for tunnel in &tunnels {
-        let (peer, kind, reason, mtu_bytes) =
-            (tunnel.remote, tunnel.name, &tunnel.reason, tunnel.mtu_bytes);
+        let peer = tunnel.remote;
+        let kind = tunnel.name;
+        let reason = &tunnel.reason;
+        let mtu_bytes = tunnel.mtu_bytes;
         let labels = format!("peer=\"{peer}\",reason=\"{reason}\",type=\"{kind}\"");
         let _ = writeln!(text, "{name}{{{labels}}} {mtu_bytes}");
     }
+
     let name = "weft_peer_rtt_seconds";
     let rtts = Vec::from_iter(
         tunnels
             .iter()
-            .filter_map(|it| Some((it.remote, it.liveness.rtt?))),
+            .filter_map(|tunnel| Some((tunnel.remote, tunnel.liveness.rtt?))),
     );
     if !rtts.is_empty() {
         head(
@@ -136,36 +152,46 @@ fn tunnels(text: &mut String, status: &Status) {
     for (peer, rtt) in rtts {
         let _ = writeln!(text, "{name}{{peer=\"{peer}\"}} {}", rtt.as_secs_f64());
     }
+
     loss(text, &tunnels);
 }
 
 fn loss(text: &mut String, tunnels: &[&TunnelStatus]) {
-    let all = tunnels.iter();
-    let measured = Vec::from_iter(all.filter_map(|it| Some((it.remote, it.loss.active?))));
+    let measured = Vec::from_iter(
+        tunnels
+            .iter()
+            .filter_map(|tunnel| Some((tunnel.remote, tunnel.loss.active?))),
+    );
     if measured.is_empty() {
         return;
     }
+
     let name = "weft_peer_loss_ratio";
     let help = "Share of the probes to each directly connected peer that the tunnel in use lost in the last minute.";
     head(text, name, "gauge", help);
-    for (peer, it) in &measured {
-        let ratio = f64::from(it.lost) / f64::from(it.sent);
+    for (peer, summary) in &measured {
+        let ratio = f64::from(summary.lost) / f64::from(summary.sent);
         let _ = writeln!(text, "{name}{{peer=\"{peer}\"}} {ratio}");
     }
+
     let name = "weft_peer_path_full";
     let help =
         "1 while this host's traffic fills the path to a directly connected peer, otherwise 0.";
     head(text, name, "gauge", help);
-    for (peer, it) in &measured {
-        let is_full = u8::from(it.quality == PathQuality::Full);
+    for (peer, summary) in &measured {
+        let is_full = u8::from(summary.quality == PathQuality::Full);
         let _ = writeln!(text, "{name}{{peer=\"{peer}\"}} {is_full}");
     }
 }
 
 fn lost_and_acknowledged(text: &mut String, status: &Status) {
     let help = "Peers that have vanished without being stopped or removed.";
-    let lost = status.absent.iter().filter(|(_, it)| it.is_lost());
+    let lost = status
+        .absent
+        .iter()
+        .filter(|(_, absence)| absence.is_lost());
     gauge(text, "weft_lost_peers", help, lost.count());
+
     let help = "Kinds of problem that are present, but acknowledged.";
     let kinds = status
         .acknowledged
@@ -173,7 +199,7 @@ fn lost_and_acknowledged(text: &mut String, status: &Status) {
     gauge(text, "weft_acknowledged_troubles", help, kinds.count());
 }
 
-fn questions(text: &mut String, counts: &ServerStatus) {
+fn dns_queries(text: &mut String, counts: &ServerStatus) {
     let name = "weft_dns_questions_total";
     head(
         text,
@@ -196,6 +222,7 @@ fn questions(text: &mut String, counts: &ServerStatus) {
 fn connections(text: &mut String, totals: &Totals) {
     let name = "weave_connections";
     head(text, name, "gauge", "Number of peer-to-peer connections.");
+
     let mut counts = BTreeMap::new();
     let links = totals.links.iter();
     let links = links.map(|(class, count)| {
@@ -213,12 +240,14 @@ fn connections(text: &mut String, totals: &Totals) {
         ("waiting", totals.targets.waiting),
     ];
     let targets = targets.map(|(state, count)| (state, "unknown", false, count));
+
     for (state, kind, encrypted, count) in links.chain(targets).filter(|(.., count)| *count > 0) {
         for value in ["", "yes"] {
             *counts.entry((state, kind, value)).or_insert(0) +=
                 count * u64::from(encrypted == (value == "yes"));
         }
     }
+
     for ((state, kind, encryption), count) in counts {
         let labels = format!("encryption=\"{encryption}\",state=\"{state}\",type=\"{kind}\"");
         let _ = writeln!(text, "{name}{{{labels}}} {count}");
@@ -229,6 +258,7 @@ fn process(text: &mut String, process: &Process) {
     let name = "process_cpu_seconds_total";
     head(text, name, "counter", "Total user and system CPU time.");
     let _ = writeln!(text, "{name} {}", process.cpu_secs);
+
     for (name, help, value) in [
         (
             "process_resident_memory_bytes",
@@ -275,9 +305,10 @@ fn allocation(text: &mut String, counts: &AllocationTotals) {
     let name = "weave_ips";
     head(text, name, "gauge", "Number of IP addresses.");
     let _ = writeln!(text, "{name}{{state=\"local-used\"}} {}", counts.active_ips);
+
     let percentage = match counts.range_num_ips {
         0 => 0.0,
-        all => counts.unreachable_ips as f64 * 100.0 / all as f64,
+        total => counts.unreachable_ips as f64 * 100.0 / total as f64,
     };
     gauge(
         text,

@@ -253,11 +253,12 @@ impl Sources {
         counts: &NodeCounts,
         cni: CniTotals,
     ) -> Status {
-        // The lock comes first, so that no thread books older counters after newer ones.
+        // The lock is taken first, so that no thread adds older counters to the ledger after newer ones.
         let mut ledger = self.ledger.lock().unwrap_or_else(PoisonError::into_inner);
         let traffic = self.plane.traffic(clock::now());
         let by_peer = ledger.book(traffic.iter().map(carried).collect());
         drop(ledger);
+
         let allocation = counts.ipam.as_ref();
         let allocation = allocation.map(|ipam| AllocationTotals::new(ipam, counts.has_clone));
         let totals = Totals {
@@ -272,6 +273,7 @@ impl Sources {
             cni,
             process: process::read(),
         };
+
         Status {
             totals,
             ..self.read(node, &traffic)
@@ -288,7 +290,8 @@ impl Sources {
 
     pub(super) fn read(&self, node: NodeStatus, traffic: &[LinkTraffic]) -> Status {
         let [conditions, acknowledged] = self.conditions(&node);
-        let (absent, settings) = (self.absent(&node), self.settings());
+        let absent = self.absent(&node);
+        let settings = self.settings();
         Status {
             conditions,
             acknowledged,
@@ -360,7 +363,9 @@ impl Sources {
         let hindrances = self.plane.problems().into_iter();
         found.extend(hindrances.map(|what| Condition::new(Kind::FastdpHindered, what)));
         found.extend(self.dns.iter().flat_map(Dns::conditions));
-        let (ipam, started) = (node.ipam.as_ref(), self.info.started);
+
+        let ipam = node.ipam.as_ref();
+        let started = self.info.started;
         found.extend(super::shortages::conditions(ipam, started, clock::now()));
         found.extend(
             self.runtimes
@@ -376,11 +381,14 @@ impl Sources {
         let failure = self.store.failure().borrow().clone();
         let failure = failure.map(|what| Condition::new(Kind::StateNotWritable, what));
         found.extend(conditions::of_state(&self.info.state_dir).or(failure));
-        let (absent, now) = (self.absent(node), clock::now());
+
+        let absent = self.absent(node);
+        let now = clock::now();
         let names = absent.iter().map(|(peer, _)| *peer);
         found.extend(self.blocked_peers.update(node, names, self.info.port, now));
         let reaches_anybody = self.records.absences().reaches_anybody();
         found.extend(absences::conditions(&absent, reaches_anybody));
+
         found.extend(self.records.profiles().conditions(now));
         if self.runtimes().trusts_names {
             found.extend(self.records.profiles().without_policy());

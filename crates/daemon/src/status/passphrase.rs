@@ -16,20 +16,26 @@ const ROUNDS: [RotationStage; 4] = [
 
 /// Names the hosts at a stage, if there are any.
 fn hosts_at(progress: &RotationProgress, stage: RotationStage) -> Option<String> {
-    let hosts = progress.peers.iter().filter(|it| it.2 == stage);
+    let hosts = progress
+        .peers
+        .iter()
+        .filter(|(.., host_stage)| *host_stage == stage);
     let hosts = Vec::from_iter(hosts.map(|(name, nickname, _)| format!("{name}({nickname})")));
     let (shown, rest) = hosts.split_at(hosts.len().min(HOSTS_SHOWN));
     let more = (!rest.is_empty()).then(|| format!(" and {} more", rest.len()));
     (!shown.is_empty()).then(|| shown.join(", ") + &more.unwrap_or_default())
 }
 
-/// Returns how many rounds the last host and the first have had.
+/// Returns how many rounds the least advanced host and the most advanced one have completed.
 fn rounds_done(progress: &RotationProgress) -> (usize, usize) {
-    let is_reached = |stage: &RotationStage| progress.peers.iter().any(|it| it.2 == *stage);
-    let (least, most) = (
-        ROUNDS.iter().position(is_reached),
-        ROUNDS.iter().rposition(is_reached),
-    );
+    let is_reached = |stage: &RotationStage| {
+        progress
+            .peers
+            .iter()
+            .any(|(.., host_stage)| host_stage == stage)
+    };
+    let least = ROUNDS.iter().position(is_reached);
+    let most = ROUNDS.iter().rposition(is_reached);
     (least.unwrap_or(0), most.unwrap_or(0))
 }
 
@@ -40,6 +46,7 @@ pub(super) fn change(progress: &RotationProgress) -> Change {
         "swap the passphrases",
         "remove the old passphrase",
     ];
+
     let behind = (least..most).filter_map(|done| {
         let hosts = hosts_at(progress, ROUNDS[done])?;
         Some(format!(
@@ -48,6 +55,7 @@ pub(super) fn change(progress: &RotationProgress) -> Change {
             steps[done]
         ))
     });
+
     let (safe, next) = match (
         hosts_at(progress, RotationStage::Different),
         hosts_at(progress, RotationStage::Unreported),
@@ -78,6 +86,7 @@ pub(super) fn change(progress: &RotationProgress) -> Change {
             _ => (false, Vec::from_iter(behind).join("; ")),
         },
     };
+
     let hosts = progress.peers.iter().filter(|_| progress.is_settled);
     let hosts = hosts.map(|(name, nickname, stage)| Host {
         name: name.to_string(),
@@ -108,6 +117,7 @@ pub(super) fn conditions(progress: &RotationProgress) -> Vec<Condition> {
     if !progress.is_settled {
         return Vec::new();
     }
+
     let (_, most) = rounds_done(progress);
     let missed = [
         "round 1: it has only the old passphrase, while others have swapped",
@@ -116,6 +126,7 @@ pub(super) fn conditions(progress: &RotationProgress) -> Vec<Condition> {
     let missed = ROUNDS.iter().zip(missed).take(most.saturating_sub(1));
     let missed = missed
         .filter_map(|(stage, what)| Some(format!("{} missed {what}", hosts_at(progress, *stage)?)));
+
     let different = hosts_at(progress, RotationStage::Different)
         .map(|hosts| format!("the passphrases of {hosts} differ from those of the other hosts"));
     let different = different.map(|what| Condition::new(Kind::PassphraseSecondaryDiffers, what));

@@ -35,20 +35,30 @@ pub(super) fn read() -> Process {
     }
 }
 
-/// Parses the `stat` files of a process and of the system. Fields are numbered as in proc(5).
+/// Field numbers of `/proc/PID/stat`, as in proc(5). The state is the first field after the name.
+const STATE: usize = 3;
+const UTIME: usize = 14;
+const STIME: usize = 15;
+const NUM_THREADS: usize = 20;
+const STARTTIME: usize = 22;
+const VSIZE: usize = 23;
+const RSS: usize = 24;
+
+/// Parses the `stat` files of a process and of the system.
 fn parse(stat: &str, system: &str) -> Process {
     let ticks_per_sec = rustix::param::clock_ticks_per_second();
     let after_name = stat.rsplit(") ").next().unwrap_or_default();
     let fields: Vec<&str> = after_name.split(' ').collect();
     let number = |text: Option<&str>| text.and_then(|text| text.parse::<u64>().ok()).unwrap_or(0);
-    let field = |place: usize| number(fields.get(place - 3).copied());
+    let field = |position: usize| number(fields.get(position - STATE).copied());
     let boot_secs = number(system.lines().find_map(|line| line.strip_prefix("btime ")));
+
     Process {
-        cpu_secs: (field(14) + field(15)) as f64 / ticks_per_sec as f64,
-        threads: field(20),
-        start_secs: boot_secs + field(22) / ticks_per_sec,
-        virtual_bytes: field(23),
-        resident_bytes: field(24) * rustix::param::page_size() as u64,
+        cpu_secs: (field(UTIME) + field(STIME)) as f64 / ticks_per_sec as f64,
+        threads: field(NUM_THREADS),
+        start_secs: boot_secs + field(STARTTIME) / ticks_per_sec,
+        virtual_bytes: field(VSIZE),
+        resident_bytes: field(RSS) * rustix::param::page_size() as u64,
         ..Process::default()
     }
 }

@@ -18,7 +18,7 @@ const SETTINGS_MAX: usize = 32;
 const VALUE_BYTES_MAX: usize = 256;
 /// A peer that has not answered this often is an older release, until it asks by itself.
 const ATTEMPTS_MAX: u8 = 4;
-/// How long an address must be on two hosts. For a moment, one that moves can seem to be.
+/// How long an address must be on two hosts to count as a duplicate. One that moves can briefly appear on both.
 const DUPLICATE_TIME: Duration = Duration::from_secs(5);
 
 /// The setting of a host whose containers can send only from their own addresses.
@@ -31,7 +31,7 @@ struct Other {
     profile: Profile,
     /// Whether its profile is current, and whether it has been told of the last change of ours.
     is_current: bool,
-    is_told: bool,
+    is_notified: bool,
     attempts: u8,
 }
 
@@ -80,28 +80,32 @@ impl Profiles {
         now: Instant,
     ) {
         let unprotected = addresses.iter().filter(|(_, is_protected)| !**is_protected);
-        let unprotected = Vec::from_iter(unprotected.map(|(it, _)| *it).take(ADDRESSES_MAX));
+        let unprotected =
+            Vec::from_iter(unprotected.map(|(address, _)| *address).take(ADDRESSES_MAX));
         let has_changed = unprotected != self.own.addresses;
         self.own.addresses = unprotected;
         self.in_use = addresses.keys().copied().collect();
+
         let mut known = std::mem::take(&mut self.others);
         for (peer, label) in peers {
             let mut other = known.remove(&peer).unwrap_or_default();
             other.label = label;
-            other.is_told &= !has_changed;
-            // A peer that goes back to an older release tells of no change, so a conflict is confirmed again and again.
+            other.is_notified &= !has_changed;
+            // A peer that is downgraded to an older release announces no change, so a conflict is checked again in every round.
             other.is_current &= !self.conflicts_with(&other.profile);
             self.others.insert(peer, other);
         }
+
         self.find_duplicates(now);
     }
 
     /// Returns the peers to ask for their profile now, each with whether it must also be told that ours has changed.
     pub(crate) fn take_due(&mut self) -> Vec<(PeerName, bool)> {
-        let due = self.others.iter_mut().filter(|(_, it)| it.is_due());
-        due.map(|(peer, it)| {
-            let has_changed = !it.is_told;
-            (it.is_current, it.is_told) = (true, true);
+        let due = self.others.iter_mut().filter(|(_, other)| other.is_due());
+        due.map(|(peer, other)| {
+            let has_changed = !other.is_notified;
+            other.is_current = true;
+            other.is_notified = true;
             (*peer, has_changed)
         })
         .collect()
@@ -116,10 +120,12 @@ impl Profiles {
             profile.addresses.truncate(ADDRESSES_MAX);
             profile.addresses.shrink_to_fit();
             profile.settings = bounded(profile.settings);
-            (other.profile, other.attempts) = (profile, 0);
+            other.profile = profile;
+            other.attempts = 0;
         } else {
             other.attempts = other.attempts.saturating_add(1);
-            (other.is_current, other.is_told) = (false, false);
+            other.is_current = false;
+            other.is_notified = false;
             if other.attempts >= ATTEMPTS_MAX {
                 other.profile = Profile::default();
             }
@@ -130,7 +136,8 @@ impl Profiles {
     /// Records that a peer's profile has changed.
     pub(crate) fn handle_change(&mut self, peer: PeerName) {
         if let Some(other) = self.others.get_mut(&peer) {
-            (other.is_current, other.attempts) = (false, 0);
+            other.is_current = false;
+            other.attempts = 0;
         }
     }
 
@@ -142,7 +149,9 @@ impl Profiles {
             };
             let mut others = BTreeMap::<&str, Vec<&str>>::new();
             for other in self.others.values() {
-                if let Some(theirs) = required(&other.profile, name).filter(|it| *it != ours) {
+                if let Some(theirs) =
+                    required(&other.profile, name).filter(|theirs| *theirs != ours)
+                {
                     others.entry(theirs).or_default().push(&other.label);
                 }
             }
@@ -152,9 +161,10 @@ impl Profiles {
                 Condition::new(Kind::SettingsDiffer, evidence).about(format!("{name} {theirs}"))
             }));
         }
+
         let lasting = self.duplicates.iter();
         for ((address, peer), _) in lasting.filter(|(_, since)| **since + DUPLICATE_TIME <= now) {
-            let label = self.others.get(peer).map_or("", |it| &it.label);
+            let label = self.others.get(peer).map_or("", |other| &other.label);
             let evidence = format!("{address} is in use both on this host and on {label}");
             found.push(Condition::new(Kind::AddressDuplicate, evidence).about(address));
         }
@@ -163,11 +173,11 @@ impl Profiles {
 
     /// Returns the condition for the peers that run without `--policy`, or that do not answer at all, as Weave Net does.
     pub(super) fn without_policy(&self) -> Option<Condition> {
-        let unbound = self.others.values().filter(|it| {
-            let is_known = !it.profile.settings.is_empty() || it.attempts >= ATTEMPTS_MAX;
-            is_known && !it.profile.settings.contains_key(POLICY)
+        let unbound = self.others.values().filter(|other| {
+            let is_known = !other.profile.settings.is_empty() || other.attempts >= ATTEMPTS_MAX;
+            is_known && !other.profile.settings.contains_key(POLICY)
         });
-        let hosts = Vec::from_iter(unbound.map(|it| it.label.as_str()));
+        let hosts = Vec::from_iter(unbound.map(|other| other.label.as_str()));
         (!hosts.is_empty()).then(|| {
             let hosts = report::hosts::some_of(&hosts);
             let evidence = format!("rules on this host trust container names, but containers on {hosts} can send from any address");
@@ -176,20 +186,22 @@ impl Profiles {
     }
 
     fn conflicts_with(&self, theirs: &Profile) -> bool {
-        let differs = |name| {
-            required(&self.own, name)
-                .zip(required(theirs, name))
-                .is_some_and(|(ours, theirs)| ours != theirs)
+        let differs = |name| match (required(&self.own, name), required(theirs, name)) {
+            (Some(ours), Some(theirs)) => ours != theirs,
+            _ => false,
         };
         SharedSetting::required().any(differs)
-            || theirs.addresses.iter().any(|it| self.in_use.contains(it))
+            || theirs
+                .addresses
+                .iter()
+                .any(|address| self.in_use.contains(address))
     }
 
     fn find_duplicates(&mut self, now: Instant) {
         let known = std::mem::take(&mut self.duplicates);
         for (peer, other) in &self.others {
             let shared = other.profile.addresses.iter();
-            for address in shared.filter(|it| self.in_use.contains(it)) {
+            for address in shared.filter(|address| self.in_use.contains(address)) {
                 let key = (*address, *peer);
                 let since = known.get(&key).copied().unwrap_or(now);
                 self.duplicates.insert(key, since);
@@ -200,14 +212,16 @@ impl Profiles {
 
 impl Other {
     const fn is_due(&self) -> bool {
-        !(self.is_current && self.is_told) && self.attempts < ATTEMPTS_MAX
+        !(self.is_current && self.is_notified) && self.attempts < ATTEMPTS_MAX
     }
 }
 
 /// Returns the value with which this daemon runs, or `None` if the feature is off.
 fn value_in_use(setting: SharedSetting, config: &Config, mtu_bytes: usize) -> Option<String> {
-    let (mesh, host) = (&config.mesh, &config.host);
-    let (ipam, dns) = (config.ipam.as_ref(), config.dns.as_ref());
+    let mesh = &config.mesh;
+    let host = &config.host;
+    let ipam = config.ipam.as_ref();
+    let dns = config.dns.as_ref();
     let switch = |is_on: bool| is_on.then(|| ON.to_owned());
 
     match setting {
@@ -247,7 +261,7 @@ fn required<'a>(profile: &'a Profile, name: &str) -> Option<&'a str> {
 
 /// Returns the settings of another peer that are within the limits.
 pub(crate) fn bounded(settings: BTreeMap<String, String>) -> BTreeMap<String, String> {
-    let is_plain = |name: &str| name.bytes().all(|it| it.is_ascii_graphic());
+    let is_plain = |name: &str| name.bytes().all(|byte| byte.is_ascii_graphic());
     let fitting = settings
         .into_iter()
         .filter(|(name, value)| is_plain(name) && name.len() + value.len() <= VALUE_BYTES_MAX);

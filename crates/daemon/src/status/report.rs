@@ -23,7 +23,8 @@ pub(super) use allocation::{ipam, ipv6_range, status_line};
 
 /// Builds the report.
 pub(crate) fn report(status: &Status) -> Report {
-    let (node, daemon) = (&status.node, &status.daemon);
+    let node = &status.node;
+    let daemon = &status.daemon;
     Report {
         ready: daemon.has_started,
         version: daemon.version.to_owned(),
@@ -65,9 +66,13 @@ pub(crate) fn report(status: &Status) -> Report {
 }
 
 fn router(status: &Status) -> Router {
-    let (mesh, all) = (&status.node.mesh, &status.connections);
-    let links = all.ordered_links().map(|it| link(status, it));
-    let targets = all.targets.iter().map(|it| target(status, it));
+    let mesh = &status.node.mesh;
+    let connections = &status.connections;
+    let links = connections.ordered_links().map(|live| link(status, live));
+    let targets = connections
+        .targets
+        .iter()
+        .map(|dialled| target(status, dialled));
     Router {
         protocol: "weave".to_owned(),
         protocol_min_version: mesh.protocol_versions.0,
@@ -101,7 +106,7 @@ fn router(status: &Status) -> Router {
             })
             .collect(),
         connections: links.chain(targets).collect(),
-        relayed: all
+        relayed: connections
             .only_relayed()
             .map(|peer| relayed(status, peer))
             .collect(),
@@ -118,7 +123,7 @@ fn router(status: &Status) -> Router {
             .map(|learned| Mac {
                 mac: learned.mac.to_string(),
                 name: learned.owner.to_string(),
-                nick_name: all.nickname(learned.owner).to_owned(),
+                nick_name: connections.nickname(learned.owner).to_owned(),
                 last_seen: Calendar::from_unix(status.unix_time.saturating_sub(learned.age))
                     .rfc3339(),
             })
@@ -154,10 +159,11 @@ pub(super) fn link(status: &Status, link: &Link) -> Connection {
         (true, false) => "unencrypted ",
     };
     let tunnel = link.tunnel_name();
-    let whose = link.wireguard.map_or_else(String::new, |it| {
-        format!(" ({})", implementation_name(it.is_kernel))
+    let whose = link.wireguard.map_or_else(String::new, |wireguard| {
+        format!(" ({})", implementation_name(wireguard.is_kernel))
     });
-    let (name, nickname) = (connection.remote, &connection.remote_nickname);
+    let name = connection.remote;
+    let nickname = &connection.remote_nickname;
     Connection {
         address: connection.remote_address.to_string(),
         outbound: connection.outbound,
@@ -187,10 +193,12 @@ fn attributes(link: &Link) -> Attrs {
         sleeve_cost_ns: terms.map(|terms| terms.sleeve_ns),
         wireguard: link
             .wireguard
-            .map(|it| implementation_name(it.is_kernel).to_owned()),
-        endpoint: session.and_then(|it| it.endpoint).map(|at| at.to_string()),
+            .map(|wireguard| implementation_name(wireguard.is_kernel).to_owned()),
+        endpoint: session
+            .and_then(|session| session.endpoint)
+            .map(|address| address.to_string()),
         handshake_age_secs: session
-            .and_then(|it| it.handshake_age)
+            .and_then(|session| session.handshake_age)
             .map(|age| age.as_secs()),
         reason: tunnel.map(|tunnel| tunnel.reason.to_string()),
         batches: tunnel
@@ -205,16 +213,16 @@ fn attributes(link: &Link) -> Attrs {
 /// Converts a target that is not connected.
 pub(super) fn target(status: &Status, target: &Target) -> Connection {
     let address = target.status.address;
-    let at = |wait: Duration| Calendar::from_unix(status.unix_time + wait).status_stamp();
+    let time_after = |wait: Duration| Calendar::from_unix(status.unix_time + wait).status_stamp();
     let info = match &target.status.state {
         TargetState::Connecting => String::new(),
         TargetState::Retrying(error) => error.clone(),
         TargetState::Failed { error, retry_in } => {
-            let retry = retry_in.map_or_else(|| "never".to_owned(), at);
+            let retry = retry_in.map_or_else(|| "never".to_owned(), time_after);
             let error = mesh::status::with_retry_time(address, error, *retry_in);
             format!("{error}, retry: {retry}")
         }
-        TargetState::Waiting { until } => format!("until: {}", at(*until)),
+        TargetState::Waiting { until } => format!("until: {}", time_after(*until)),
     };
     Connection {
         address: address.to_string(),

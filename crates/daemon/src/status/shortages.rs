@@ -22,15 +22,21 @@ pub(super) fn conditions(
     let Some(status) = status else {
         return Vec::new();
     };
-    let is_current = |it: &&Shortage| match it.refused_at {
-        Some(at) => it.is_certain || now < at + REFUSAL_MEMORY,
-        None => it.unreachable.is_empty() || now >= started + CONNECT_TIME,
+
+    let is_current = |shortage: &&Shortage| match shortage.refused_at {
+        Some(at) => shortage.is_certain || now < at + REFUSAL_MEMORY,
+        None => shortage.unreachable.is_empty() || now >= started + CONNECT_TIME,
     };
     let current = status.shortages.iter().filter(is_current);
     // A shortage in the whole range includes those of its subnets.
-    match current.clone().find(|it| it.subnet == status.universe) {
+    match current
+        .clone()
+        .find(|shortage| shortage.subnet == status.universe)
+    {
         Some(whole) => vec![condition(status, whole)],
-        None => current.map(|it| condition(status, it)).collect(),
+        None => current
+            .map(|shortage| condition(status, shortage))
+            .collect(),
     }
 }
 
@@ -49,6 +55,7 @@ fn condition(status: &IpamStatus, shortage: &Shortage) -> Condition {
         };
         return Condition::new(kind, what);
     }
+
     let named = shortage.unreachable.iter().take(PEERS_NAMED_MAX);
     let mut peers = Vec::from_iter(named.map(|(peer, free)| {
         let owner = status.owners.iter().find(|owner| owner.peer == *peer);

@@ -177,7 +177,7 @@ fn with_relayed(links: [(&str, bool); 2]) -> NodeStatus {
 #[test]
 fn a_relayed_peer_is_told_at_its_target_or_else_by_itself() {
     let relay = Some("00:00:00:00:00:02(host2)");
-    let told = |links| {
+    let relayed_in_report = |links| {
         let router = report(&status_of(with_relayed(links))).router;
         let [live, target] = &router.connections[..] else {
             panic!("there are as many as before");
@@ -190,10 +190,16 @@ fn a_relayed_peer_is_told_at_its_target_or_else_by_itself() {
     };
     let three = Some("00:00:00:00:00:03(far)".to_owned());
     let (dials, listens) = (("192.168.70.9:40000", false), ("192.168.70.9:6783", true));
-    assert_eq!(told([dials, ("no address", true)]), (three.clone(), 1));
-    assert_eq!(told([listens, dials]), (three, 1));
-    assert_eq!(told([dials, dials]), (None, 2));
-    assert_eq!(told([("192.168.70.9:7000", true); 2]), (None, 2));
+    assert_eq!(
+        relayed_in_report([dials, ("no address", true)]),
+        (three.clone(), 1)
+    );
+    assert_eq!(relayed_in_report([listens, dials]), (three, 1));
+    assert_eq!(relayed_in_report([dials, dials]), (None, 2));
+    assert_eq!(
+        relayed_in_report([("192.168.70.9:7000", true); 2]),
+        (None, 2)
+    );
 }
 
 #[test]
@@ -233,8 +239,8 @@ fn targets_show_what_is_happening_to_them() {
         error: "no answer from 192.168.70.9:6783".to_owned(),
         retry_in: Some(Duration::from_millis(2500)),
     });
-    let told = "no answer from 192.168.70.9:6783, next try in 3 s, retry: 1970-01-02 00:00:02";
-    assert!(silent.info.starts_with(told), "{}", silent.info);
+    let expected = "no answer from 192.168.70.9:6783, next try in 3 s, retry: 1970-01-02 00:00:02";
+    assert!(silent.info.starts_with(expected), "{}", silent.info);
     let waiting = target(TargetState::Waiting {
         until: Duration::from_secs(1),
     });
@@ -272,7 +278,10 @@ fn connections_from_one_address_are_told_apart_by_their_link() {
 fn v1_names_a_relayed_peer_and_its_relay() {
     let node = with_relayed([("192.168.70.9:6783", true), ("192.168.70.8:6783", true)]);
     let connections = super::v1::status(&status_of(node)).connections;
-    let states: Vec<&str> = connections.iter().map(|it| it.state.as_str()).collect();
+    let states: Vec<&str> = connections
+        .iter()
+        .map(|connection| connection.state.as_str())
+        .collect();
     assert_eq!(states, ["established", "failed", "relayed"]);
     for (connection, name) in connections[1..]
         .iter()
@@ -280,7 +289,10 @@ fn v1_names_a_relayed_peer_and_its_relay() {
     {
         assert_eq!(connection.name.as_deref(), Some(name));
         assert_eq!(
-            connection.relay.as_ref().map(|it| it.nickname.as_str()),
+            connection
+                .relay
+                .as_ref()
+                .map(|relay| relay.nickname.as_str()),
             Some("host2")
         );
     }

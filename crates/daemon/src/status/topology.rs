@@ -29,11 +29,13 @@ impl<'a> Topology<'a> {
                 }
             }
         }
+
         for link in mesh.connections.iter().filter(|link| !link.is_listed) {
             let address = canonical(link.remote_address);
             let place = (link.remote, link.outbound.then_some(address.port()));
             places.entry(address.ip()).or_default().push(place);
         }
+
         let peers = mesh.peers.iter();
         let routes = mesh.unicast_routes.iter().copied();
         Self {
@@ -79,8 +81,8 @@ impl<'a> Topology<'a> {
 
     /// Returns the peer that listens at an address, unless that is ambiguous.
     pub(crate) fn listener(&self, address: SocketAddr) -> Option<PeerName> {
-        let there = self.at(address.ip(), Some(address.port()));
-        there.first().copied().filter(|_| there.len() == 1)
+        let listeners = self.at(address.ip(), Some(address.port()));
+        listeners.first().copied().filter(|_| listeners.len() == 1)
     }
 
     /// Returns the peers that `word` matches: as a name, else as a nickname, else as an address with an optional port.
@@ -89,26 +91,30 @@ impl<'a> Topology<'a> {
         if let Some(name) = name.filter(|name| self.nicknames.contains_key(name)) {
             return BTreeSet::from([name]);
         }
-        let called = self.nicknames.iter().filter(|(_, nick)| **nick == word);
-        let called: BTreeSet<PeerName> = called.map(|(name, _)| *name).collect();
+
+        let by_nickname = self.nicknames.iter().filter(|(_, nick)| **nick == word);
+        let by_nickname: BTreeSet<PeerName> = by_nickname.map(|(name, _)| *name).collect();
         match (word.parse::<IpAddr>(), word.parse::<SocketAddr>()) {
-            (Ok(ip), _) if called.is_empty() => self.at(ip, None),
-            (_, Ok(address)) if called.is_empty() => self.at(address.ip(), Some(address.port())),
-            _ => called,
+            (Ok(ip), _) if by_nickname.is_empty() => self.at(ip, None),
+            (_, Ok(address)) if by_nickname.is_empty() => {
+                self.at(address.ip(), Some(address.port()))
+            }
+            _ => by_nickname,
         }
     }
 
     /// Returns the peers known to listen at the port, or else those at the address whose port is unknown.
     fn at(&self, ip: IpAddr, port: Option<u16>) -> BTreeSet<PeerName> {
-        let with = |fits: &dyn Fn(Option<u16>) -> bool| -> BTreeSet<PeerName> {
+        let peers_where = |fits: &dyn Fn(Option<u16>) -> bool| -> BTreeSet<PeerName> {
             let places = self.places.get(&ip.to_canonical()).into_iter().flatten();
             let places = places.filter(|(_, known)| fits(*known));
             places.map(|(peer, _)| *peer).collect()
         };
-        let listening = with(&|known| port.is_none() || known == port);
+
+        let listening = peers_where(&|known| port.is_none() || known == port);
         if !listening.is_empty() {
             return listening;
         }
-        &with(&|known| known.is_none()) - &with(&|known| known.is_some())
+        &peers_where(&|known| known.is_none()) - &peers_where(&|known| known.is_some())
     }
 }

@@ -46,18 +46,23 @@ impl Underlay {
     ) {
         let suspects = suspects(node, absent);
         let links = node.mesh.connections.iter();
-        let connected = links.filter_map(|it| ipv4(it.remote_address.ip()));
+        let connected = links.filter_map(|link| ipv4(link.remote_address.ip()));
         let watched = Vec::from_iter(connected.chain(suspects.keys().copied()));
         let table = if watched.is_empty() {
             BTreeMap::new()
         } else {
             arp::read_table()
         };
+
         self.follow_macs(&watched, &table, now);
         self.conditions.clear();
-        let Some(Ok(mut netlink)) = (!suspects.is_empty()).then(Netlink::open) else {
+        if suspects.is_empty() {
+            return;
+        }
+        let Ok(mut netlink) = Netlink::open() else {
             return;
         };
+
         let mut faults = BTreeMap::<String, Vec<String>>::new();
         for (address, was_reached) in suspects.into_iter().take(SUSPECTS_MAX) {
             if let Some(fault) = route_fault(&mut netlink, &table, address, was_reached) {
@@ -66,6 +71,7 @@ impl Underlay {
                 self.conditions.extend(self.conflict(address, now));
             }
         }
+
         self.conditions
             .extend(faults.into_iter().map(|(fault, addresses)| {
                 let addresses =
@@ -83,7 +89,7 @@ impl Underlay {
     ) {
         // For a few seconds after its connection is reset, a peer is neither connected nor lost.
         self.macs
-            .retain(|_, it| now < it.watched_at + CHANGE_MEMORY);
+            .retain(|_, sighting| now < sighting.watched_at + CHANGE_MEMORY);
         for address in watched {
             let Some(ArpEntry::Resolved(mac)) = table.get(address) else {
                 continue;
@@ -96,7 +102,8 @@ impl Underlay {
             if sighting.mac != *mac {
                 sighting.former = Some((sighting.mac, now));
             }
-            (sighting.mac, sighting.watched_at) = (*mac, now);
+            sighting.mac = *mac;
+            sighting.watched_at = now;
         }
     }
 
@@ -112,18 +119,22 @@ impl Underlay {
 
 /// Returns the addresses at which no peer responds, each with whether one has responded there before.
 fn suspects(node: &NodeStatus, absent: &[(PeerName, Absence)]) -> BTreeMap<Ipv4Addr, bool> {
-    let failed = node.mesh.targets.iter().filter(|it| match &it.state {
-        TargetState::Retrying(error) | TargetState::Failed { error, .. } => {
-            FailureCause::from_error(error) == Some(FailureCause::Unreachable)
-        }
-        TargetState::Connecting | TargetState::Waiting { .. } => false,
-    });
+    let failed = node
+        .mesh
+        .targets
+        .iter()
+        .filter(|target| match &target.state {
+            TargetState::Retrying(error) | TargetState::Failed { error, .. } => {
+                FailureCause::from_error(error) == Some(FailureCause::Unreachable)
+            }
+            TargetState::Connecting | TargetState::Waiting { .. } => false,
+        });
     let links = node.mesh.connections.iter();
-    let silent = links.filter(|it| it.response == Response::Silent);
-    let lost = absent.iter().filter(|(_, it)| it.is_lost());
-    let reached = silent.map(|it| it.remote_address.ip());
-    let reached = reached.chain(lost.filter_map(|(_, it)| it.address));
-    let all = failed.map(|it| (it.address.ip(), false));
+    let silent = links.filter(|link| link.response == Response::Silent);
+    let lost = absent.iter().filter(|(_, absence)| absence.is_lost());
+    let reached = silent.map(|link| link.remote_address.ip());
+    let reached = reached.chain(lost.filter_map(|(_, absence)| absence.address));
+    let all = failed.map(|target| (target.address.ip(), false));
     let all = all.chain(reached.map(|ip| (ip, true)));
     all.filter_map(|(ip, was_reached)| Some((ipv4(ip)?, was_reached)))
         .collect()

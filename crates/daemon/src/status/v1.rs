@@ -23,10 +23,15 @@ use super::report as weave;
 
 /// Builds the response.
 pub(crate) fn status(status: &Status) -> v1::Status {
-    let (daemon, mesh, all) = (&status.daemon, &status.node.mesh, &status.connections);
-    let links = all.ordered_links().map(|it| link(status, it));
-    let targets = all.targets.iter().map(|it| target(status, it));
-    let relayed = all.only_relayed().map(|peer| relayed(status, peer));
+    let daemon = &status.daemon;
+    let mesh = &status.node.mesh;
+    let connections = &status.connections;
+    let links = connections.ordered_links().map(|live| link(status, live));
+    let targets = connections
+        .targets
+        .iter()
+        .map(|dialled| target(status, dialled));
+    let relayed = connections.only_relayed().map(|peer| relayed(status, peer));
     v1::Status {
         troubles: status.conditions.iter().map(trouble).collect(),
         acknowledged: status.acknowledged.iter().map(trouble).collect(),
@@ -48,10 +53,18 @@ pub(crate) fn status(status: &Status) -> v1::Status {
         status_page: daemon.status_page.clone(),
         targets: mesh.direct_peers.clone(),
         connections: links.chain(targets).chain(relayed).collect(),
-        peers: mesh.peers.iter().map(|it| peer(status, it)).collect(),
+        peers: mesh
+            .peers
+            .iter()
+            .map(|summary| peer(status, summary))
+            .collect(),
         trusted_subnets: mesh.trusted_subnets.clone(),
-        ipam: status.node.ipam.as_ref().map(|it| ipam(status, it)),
-        dns: status.node.names.as_ref().map(|it| dns(status, it)),
+        ipam: status
+            .node
+            .ipam
+            .as_ref()
+            .map(|allocator| ipam(status, allocator)),
+        dns: status.node.names.as_ref().map(|names| dns(status, names)),
         passphrase_replaced: mesh.is_primary_replaced,
         secondary_passphrase: mesh
             .is_swapped
@@ -64,12 +77,15 @@ pub(crate) fn status(status: &Status) -> v1::Status {
 }
 
 fn lost_peers(status: &Status) -> Vec<v1::LostPeer> {
-    let lost = status.absent.iter().filter(|(_, it)| it.is_lost());
-    lost.map(|(peer, it)| v1::LostPeer {
+    let lost = status
+        .absent
+        .iter()
+        .filter(|(_, absence)| absence.is_lost());
+    lost.map(|(peer, absence)| v1::LostPeer {
         name: peer.to_string(),
-        nickname: it.nickname.clone(),
-        address: it.address,
-        lost_secs: status.unix_time.as_secs().saturating_sub(it.since),
+        nickname: absence.nickname.clone(),
+        address: absence.address,
+        lost_secs: status.unix_time.as_secs().saturating_sub(absence.since),
     })
     .collect()
 }
@@ -85,7 +101,8 @@ pub fn trouble(condition: &Condition) -> Trouble {
 }
 
 fn link(status: &Status, link: &Link) -> Connection {
-    let (connection, tunnel) = (&link.connection, link.tunnel.as_ref());
+    let connection = &link.connection;
+    let tunnel = link.tunnel.as_ref();
     Connection {
         address: Some(connection.remote_address.to_string()),
         outbound: connection.outbound,
@@ -194,7 +211,7 @@ fn ipam(status: &Status, ipam: &IpamStatus) -> Ipam {
         contested: ipam
             .contested
             .iter()
-            .map(|it| range_in_words(it.range))
+            .map(|contest| range_in_words(contest.range))
             .collect(),
         unconfirmed: ipam
             .unconfirmed
@@ -205,10 +222,10 @@ fn ipam(status: &Status, ipam: &IpamStatus) -> Ipam {
         displaced: ipam
             .displaced
             .iter()
-            .map(|it| it.cidr.to_string())
+            .map(|displaced| displaced.cidr.to_string())
             .collect(),
         hoarders: hoarders
-            .map(|it| format!("{}({})", it.peer, printable(&it.nickname)))
+            .map(|hoarder| format!("{}({})", hoarder.peer, printable(&hoarder.nickname)))
             .collect(),
         deprecated: Some(weave::ipam(status, ipam)),
     }
@@ -222,7 +239,7 @@ fn dns(status: &Status, names: &NamesSnapshot) -> Dns {
     let entries = live.map(|entry| DnsEntry {
         hostname: entry.hostname.to_string(),
         address: entry.address.to_string(),
-        ipv6_address: entry.ipv6_address.map(|it| it.to_string()),
+        ipv6_address: entry.ipv6_address.map(|address| address.to_string()),
         container: entry.container.to_string(),
         peer_name: entry.origin.to_string(),
     });
@@ -231,7 +248,7 @@ fn dns(status: &Status, names: &NamesSnapshot) -> Dns {
         address: status
             .dns
             .address
-            .map(|at| at.to_string())
+            .map(|address| address.to_string())
             .unwrap_or_default(),
         upstream: status.dns.upstream.clone(),
         ttl_secs: status.dns.ttl_secs,

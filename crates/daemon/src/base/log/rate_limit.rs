@@ -54,7 +54,7 @@ impl Cause {
 #[derive(Debug, Default)]
 pub(super) struct RateLimit {
     /// The groups, by call site and cause. The cause `None` is the overflow group.
-    alike: BTreeMap<(&'static str, Option<Cause>), Alike>,
+    groups: BTreeMap<(&'static str, Option<Cause>), Group>,
     /// The number of lines written, by call site.
     written: BTreeMap<&'static str, usize>,
     /// When the counts are next reported.
@@ -63,12 +63,13 @@ pub(super) struct RateLimit {
 
 /// A group of lines with the same call site and cause.
 #[derive(Debug, Default)]
-struct Alike {
+struct Group {
     /// The hashes of lines already written, and whether each recurred in this period.
     known: BTreeMap<u64, bool>,
     /// The number of lines written in this period.
     written: usize,
-    more: u64,
+    /// The number of lines suppressed in this period.
+    suppressed: u64,
     /// The last suppressed line.
     last: Option<Line>,
 }
@@ -84,7 +85,7 @@ impl RateLimit {
     /// Creates an empty rate limiter.
     pub(super) const fn new() -> Self {
         Self {
-            alike: BTreeMap::new(),
+            groups: BTreeMap::new(),
             written: BTreeMap::new(),
             due: None,
         }
@@ -93,7 +94,7 @@ impl RateLimit {
     /// Returns the line if it is to be written now; otherwise it is counted.
     pub(super) fn note(
         &mut self,
-        place: &'static str,
+        call_site: &'static str,
         cause: Cause,
         mut line: Line,
         now: Instant,
@@ -101,39 +102,42 @@ impl RateLimit {
         self.due.get_or_insert(now + PERIOD);
         let end = line.text.floor_char_boundary(LINE_BYTES_MAX);
         line.text.truncate(end);
-        let cause = self.counted_as(place, cause);
-        let written = self.written.entry(place).or_default();
-        let alike = self.alike.entry((place, cause)).or_default();
+
+        let cause = self.counted_as(call_site, cause);
+        let written = self.written.entry(call_site).or_default();
+        let group = self.groups.entry((call_site, cause)).or_default();
         // Timer lines concern many peers, so they get the higher limit.
-        let most = if cause == Some(Cause::Time) {
+        let group_max = if cause == Some(Cause::Time) {
             LINES_MAX
         } else {
             DIFFERENT_MAX
         };
+
         let mut hasher = DefaultHasher::new();
         line.text.hash(&mut hasher);
         let hash = hasher.finish();
-        if let Some(came_again) = alike.known.get_mut(&hash) {
-            *came_again = true;
-        } else if *written < LINES_MAX && alike.written < most {
-            alike.known.insert(hash, false);
-            alike.written += 1;
+        if let Some(has_recurred) = group.known.get_mut(&hash) {
+            *has_recurred = true;
+        } else if *written < LINES_MAX && group.written < group_max {
+            group.known.insert(hash, false);
+            group.written += 1;
             *written += 1;
             return Some(line);
         }
-        alike.more += 1;
-        alike.last = Some(line);
+
+        group.suppressed += 1;
+        group.last = Some(line);
         None
     }
 
     /// Returns the group that a line is counted in: that of its cause, that of its whole source, or the overflow group.
-    fn counted_as(&self, place: &'static str, cause: Cause) -> Option<Cause> {
-        if self.alike.contains_key(&(place, Some(cause))) {
+    fn counted_as(&self, call_site: &'static str, cause: Cause) -> Option<Cause> {
+        if self.groups.contains_key(&(call_site, Some(cause))) {
             return Some(cause);
         }
         if self
             .written
-            .get(place)
+            .get(call_site)
             .is_some_and(|written| *written >= LINES_MAX)
         {
             return None;
@@ -141,15 +145,16 @@ impl RateLimit {
         let Cause::Remote(source, Some(_)) = cause else {
             return Some(cause);
         };
-        let whole = Cause::Remote(source, None);
-        let names = self.alike.range((place, Some(whole))..);
-        let names = names.take_while(|((at, cause), _)| {
-            *at == place && matches!(cause, Some(Cause::Remote(of, _)) if *of == source)
+
+        let whole_source = Cause::Remote(source, None);
+        let names = self.groups.range((call_site, Some(whole_source))..);
+        let names = names.take_while(|((site, cause), _)| {
+            *site == call_site && matches!(cause, Some(Cause::Remote(other, _)) if *other == source)
         });
         Some(if names.count() < NAMES_MAX {
             cause
         } else {
-            whole
+            whole_source
         })
     }
 
@@ -165,24 +170,28 @@ impl RateLimit {
     /// Returns the suppression counts so far and starts a new period.
     pub(super) fn take(&mut self, now: Instant) -> Vec<Line> {
         let mut counts = Vec::new();
-        self.alike.retain(|_, alike| {
-            let more = std::mem::take(&mut alike.more);
-            counts.extend(alike.last.take().map(|line| Line {
-                text: format!("{} ({more} more like it)", line.text),
-                ..line
-            }));
-            alike.written = 0;
-            alike
+        self.groups.retain(|_, group| {
+            let more = std::mem::take(&mut group.suppressed);
+            if let Some(line) = group.last.take() {
+                counts.push(Line {
+                    text: format!("{} ({more} more like it)", line.text),
+                    ..line
+                });
+            }
+
+            group.written = 0;
+            group
                 .known
-                .retain(|_, came_again| std::mem::take(came_again));
-            !alike.known.is_empty()
+                .retain(|_, has_recurred| std::mem::take(has_recurred));
+            !group.known.is_empty()
         });
-        let repeated = self.alike.values().map(|alike| alike.known.len());
+
+        let repeated = self.groups.values().map(|group| group.known.len());
         if repeated.sum::<usize>() > REPEATED_MAX {
-            self.alike.clear();
+            self.groups.clear();
         }
         self.written.clear();
-        self.due = (!self.alike.is_empty()).then(|| now + PERIOD);
+        self.due = (!self.groups.is_empty()).then(|| now + PERIOD);
         counts
     }
 }
@@ -207,17 +216,17 @@ mod tests {
         }
 
         /// Logs a line caused by the remote end of the link `conn`.
-        fn note(&mut self, place: &'static str, conn: &str, text: &str) {
+        fn note(&mut self, call_site: &'static str, conn: &str, text: &str) {
             let cause = Cause::of_link(conn).expect("the name of a link");
-            self.note_because_of(cause, place, text);
+            self.note_because_of(cause, call_site, text);
         }
 
-        fn note_because_of(&mut self, cause: Cause, place: &'static str, text: &str) {
+        fn note_because_of(&mut self, cause: Cause, call_site: &'static str, text: &str) {
             let line = Line {
                 level: Level::WARN,
                 text: text.to_owned(),
             };
-            let line = self.limit.note(place, cause, line, self.now);
+            let line = self.limit.note(call_site, cause, line, self.now);
             self.lines.extend(line.map(|line| line.text));
         }
 
@@ -353,7 +362,7 @@ mod tests {
             assert!(lines.len() <= 3 * LINES_MAX + 3, "{}", lines.len());
             assert!(lines.contains(&"news".to_owned()));
             assert!(lines.contains(&counted("a", 2 * (10_000 - LINES_MAX))));
-            assert!(log.limit.alike.len() <= REPEATED_MAX);
+            assert!(log.limit.groups.len() <= REPEATED_MAX);
         }
     }
 

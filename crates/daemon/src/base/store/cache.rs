@@ -104,19 +104,23 @@ impl Cache {
         if self.has(changes) {
             return Ok(());
         }
+
         let mut all = std::mem::take(&mut self.staged);
         all.extend(changes.clone());
         let changes = &all;
+
         self.recover(path);
         let database = match &self.disk {
             Disk::Open(database) => database,
             Disk::Failed { cause, .. } => return Err(cause.clone()),
             Disk::Closed => return Err(CLOSED.to_owned()),
         };
+
         if let Err(error) = file::write(database, changes) {
             self.disk = Disk::failed(&error, Duration::ZERO);
             return Err(error.to_string());
         }
+
         self.commits += 1;
         self.apply(changes);
         Ok(())
@@ -151,6 +155,7 @@ impl Cache {
         if !is_due || path.parent().and_then(file::obstacle).is_some() {
             return;
         }
+
         let written = file::open(path).and_then(|(database, stored)| {
             file::write(&database, &file::difference(&stored, &self.records))?;
             Ok(database)

@@ -36,6 +36,7 @@ pub(super) fn open(path: &Path) -> Result<(Database, Records), redb::Error> {
     if size == Some(0) {
         return Err(StorageError::Corrupted("the file is empty".to_owned()).into());
     }
+
     if size.is_none() {
         // A file whose creation was interrupted could never be opened.
         let fresh = path.with_added_extension("new");
@@ -44,6 +45,7 @@ pub(super) fn open(path: &Path) -> Result<(Database, Records), redb::Error> {
         std::fs::rename(fresh, path)?;
         File::open(path.with_file_name("."))?.sync_all()?;
     }
+
     let open = || Database::builder().set_cache_size(CACHE_BYTES).create(path);
     let mut database = open();
     // An exiting daemon releases the directory lock shortly before it closes the file.
@@ -54,6 +56,7 @@ pub(super) fn open(path: &Path) -> Result<(Database, Records), redb::Error> {
         std::thread::sleep(OPEN_PAUSE);
         database = open();
     }
+
     let mut database = database?;
     if size.is_some() {
         database.check_integrity()?;
@@ -65,10 +68,8 @@ pub(super) fn open(path: &Path) -> Result<(Database, Records), redb::Error> {
 /// Reads all records without writing. redb's read-only mode refuses the file of a daemon that was killed, so this
 /// recovers a copy in memory.
 pub(super) fn read_copy(path: &Path) -> Result<Records, redb::Error> {
-    let (bytes, copy) = (
-        linux::system::file::read(path, COPY_BYTES_MAX)?,
-        InMemoryBackend::new(),
-    );
+    let bytes = linux::system::file::read(path, COPY_BYTES_MAX)?;
+    let copy = InMemoryBackend::new();
     copy.set_len(bytes.len() as u64)?;
     copy.write(0, &bytes)?;
     let mut database = Database::builder().create_with_backend(copy)?;
@@ -91,7 +92,7 @@ fn read(database: &Database) -> Result<Records, redb::Error> {
 /// Writes in one transaction. After an error the database must be opened again.
 pub(super) fn write(database: &Database, changes: &Changes) -> Result<(), redb::Error> {
     let mut transaction = database.begin_write()?;
-    // After a one-phase commit, redb takes a damaged page for an interrupted commit and silently opens the previous state.
+    // After a one-phase commit, redb mistakes a damaged page for an interrupted commit and silently opens the previous state.
     // That would forget addresses that are in use.
     transaction.set_two_phase_commit(true);
     let mut table = transaction.open_table(RECORDS)?;

@@ -18,7 +18,7 @@ pub(crate) const LOCK_NAME: &str = "weft.lock";
 const LOCK_TRIES: u32 = 5;
 pub(super) const LOCK_PAUSE: Duration = Duration::from_millis(20);
 /// The number of times that a lock is polled while its owner exits.
-const ENDING_TRIES: u32 = 100;
+const EXIT_POLLS: u32 = 100;
 
 /// An exclusive lock on a directory, released on drop.
 #[derive(Debug)]
@@ -40,6 +40,7 @@ impl Lock {
             path: path.clone(),
             cause,
         };
+
         let opened = OpenOptions::new()
             .read(true)
             .write(true)
@@ -49,6 +50,7 @@ impl Lock {
             .open(&path);
         // On a read-only file system the file of an earlier start can still be locked.
         let file = opened.or_else(|error| File::open(&path).map_err(|_| failed(error)))?;
+
         if !try_lock(&file) {
             let pid =
                 lock_holder(&path).map_or_else(|| "unknown".to_owned(), |pid| pid.to_string());
@@ -57,6 +59,7 @@ impl Lock {
                 pid,
             });
         }
+
         let lock = Self { file };
         lock.sign();
         Ok(lock)
@@ -85,8 +88,8 @@ impl Lock {
     /// Like `holder`, with a different lock file name.
     pub fn holder_named(directory: &Path, name: &str) -> Option<u32> {
         let path = directory.join(name);
-        for _ in 0..ENDING_TRIES {
-            if !is_ending(lock_holder(&path)?) {
+        for _ in 0..EXIT_POLLS {
+            if !is_exiting(lock_holder(&path)?) {
                 break;
             }
             std::thread::sleep(LOCK_PAUSE);
@@ -114,9 +117,12 @@ fn lock_holder(path: &Path) -> Option<u32> {
     if flock(&file, FlockOperation::NonBlockingLockShared).is_ok() {
         return None;
     }
+
     let mut pid = String::new();
     file.read_to_string(&mut pid).ok()?;
-    let (named, lock) = (pid.trim().parse().ok(), file.metadata().ok()?);
+    let recorded = pid.trim().parse().ok();
+    let lock = file.metadata().ok()?;
+
     let is_holder = |pid: &u32| holds(*pid, &lock).unwrap_or(false);
     let search = || {
         let processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
@@ -126,14 +132,15 @@ fn lock_holder(path: &Path) -> Option<u32> {
             .find(is_holder)
     };
     // The descriptors may be hidden from this process. The caller may kill the PID, so it must not be stale.
-    let is_plausible = |pid: &u32| is_ending(*pid) || runs_a_locking_verb(*pid);
-    named
+    let is_plausible = |pid: &u32| is_exiting(*pid) || runs_locking_subcommand(*pid);
+    recorded
         .filter(is_holder)
         .or_else(search)
-        .or_else(|| named.filter(is_plausible))
+        .or_else(|| recorded.filter(is_plausible))
 }
 
-fn runs_a_locking_verb(pid: u32) -> bool {
+/// Returns whether a process runs a Weft subcommand that takes a lock.
+fn runs_locking_subcommand(pid: u32) -> bool {
     let words = std::fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
     let mut words = words.split(|byte| *byte == 0);
     let program = words
@@ -169,7 +176,7 @@ fn holds(pid: u32, lock: &Metadata) -> io::Result<bool> {
 }
 
 /// Returns whether a process has exited or has already released its memory.
-fn is_ending(pid: u32) -> bool {
+fn is_exiting(pid: u32) -> bool {
     let program = std::fs::read_link(format!("/proc/{pid}/exe"));
     // A non-dumpable process may deny access although it is running.
     program.is_err_and(|error| error.kind() != io::ErrorKind::PermissionDenied)

@@ -30,7 +30,7 @@ use crate::cluster::links::Links;
 
 /// An operation that the driver performed on a fake.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Deed {
+pub(super) enum Operation {
     /// The disk was synced.
     Durable,
     /// A snapshot with tunnels of these links was published.
@@ -41,21 +41,21 @@ pub(super) enum Deed {
 
 /// The ordered log of operations, shared by all fakes of one driver.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Journal(Arc<(Mutex<Vec<Deed>>, Notify)>);
+pub(super) struct Journal(Arc<(Mutex<Vec<Operation>>, Notify)>);
 
 impl Journal {
-    fn note(&self, deed: Deed) {
-        lock(&self.0.0).push(deed);
+    fn note(&self, operation: Operation) {
+        lock(&self.0.0).push(operation);
         self.0.1.notify_one();
     }
 
     /// Returns the operations since the last call.
-    pub(super) fn take(&self) -> Vec<Deed> {
+    pub(super) fn take(&self) -> Vec<Operation> {
         std::mem::take(&mut lock(&self.0.0))
     }
 
     /// Waits for a matching operation, then returns all operations so far.
-    pub(super) async fn until(&self, wanted: impl Fn(&Deed) -> bool) -> Vec<Deed> {
+    pub(super) async fn until(&self, wanted: impl Fn(&Operation) -> bool) -> Vec<Operation> {
         loop {
             if lock(&self.0.0).iter().any(&wanted) {
                 return self.take();
@@ -67,13 +67,13 @@ impl Journal {
 
 /// A lossless network that joins the data planes of one test, keyed by peer name.
 #[derive(Debug, Clone, Default)]
-pub(super) struct Air(Arc<Mutex<BTreeMap<PeerName, FakePlane>>>);
+pub(super) struct FakeNetwork(Arc<Mutex<BTreeMap<PeerName, FakePlane>>>);
 
 /// A data plane without a kernel. Clones share their state.
 #[derive(Debug, Clone)]
 pub(super) struct FakePlane {
     us: PeerName,
-    air: Air,
+    network: FakeNetwork,
     journal: Journal,
     state: Arc<Mutex<State>>,
 }
@@ -88,14 +88,14 @@ struct State {
 }
 
 impl FakePlane {
-    pub(super) fn new(us: PeerName, air: &Air, journal: &Journal) -> Self {
+    pub(super) fn new(us: PeerName, network: &FakeNetwork, journal: &Journal) -> Self {
         let plane = Self {
             us,
-            air: air.clone(),
+            network: network.clone(),
             journal: journal.clone(),
             state: Arc::default(),
         };
-        lock(&air.0).insert(us, plane.clone());
+        lock(&network.0).insert(us, plane.clone());
         plane
     }
 
@@ -146,7 +146,7 @@ impl DataPlane for FakePlane {
 
     fn program(&mut self, table: Arc<ForwardingTable>) {
         let links = table.neighbours.values().map(|neighbour| neighbour.link);
-        self.journal.note(Deed::Program(links.collect()));
+        self.journal.note(Operation::Program(links.collect()));
         lock(&self.state).table = table;
     }
 
@@ -155,7 +155,7 @@ impl DataPlane for FakePlane {
     fn set_stream(&mut self, _: LinkId, _: Option<std::net::TcpStream>) {}
 
     fn probe(&mut self, probe: ProbeRequest) {
-        self.journal.note(Deed::Probe(probe.link));
+        self.journal.note(Operation::Probe(probe.link));
         let Some(remote) = self
             .table()
             .neighbour(probe.link)
@@ -163,7 +163,7 @@ impl DataPlane for FakePlane {
         else {
             return;
         };
-        let remote = lock(&self.air.0).get(&remote).cloned();
+        let remote = lock(&self.network.0).get(&remote).cloned();
         if let Some(remote) = remote {
             remote.receive(self.us, probe.probe);
         }
@@ -227,7 +227,7 @@ impl StorageBackend for FakeDisk {
         if self.is_full.load(Ordering::Relaxed) {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        self.journal.note(Deed::Durable);
+        self.journal.note(Operation::Durable);
         self.blocks.sync_data()
     }
 
@@ -270,7 +270,7 @@ pub(crate) fn alone(has_quorum: bool) -> Handle {
     };
     let journal = Journal::default();
     let store = Arc::new(Store::on(FakeDisk::new(&journal).0).expect("an empty disk"));
-    let plane = FakePlane::new(us, &Air::default(), &journal);
+    let plane = FakePlane::new(us, &FakeNetwork::default(), &journal);
     let node = Node::new(config(us, 1, init), [1; 32], clock::now());
     let tasks = Tasks::default();
     let links = Links::new(None, tasks.clone());

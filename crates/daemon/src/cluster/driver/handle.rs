@@ -28,7 +28,7 @@ pub(super) enum Request {
         reply: oneshot::Sender<Reply>,
     },
     /// Cancels a pending command. The command still gets a reply.
-    TakeBack(RequestId),
+    Cancel(RequestId),
     /// Queries the kernel's TCP measurements of a link.
     Path(LinkId, oneshot::Sender<Option<TcpPath>>),
     /// Pauses the driver and all other tasks.
@@ -66,7 +66,7 @@ pub(super) struct Shared {
     next_request: AtomicU64,
     /// The requests whose caller stopped waiting, bounded by the number of requests.
     cancelled: Mutex<Vec<RequestId>>,
-    cancelled_some: Notify,
+    cancellation: Notify,
     stopped_because: OnceLock<Arc<str>>,
     /// The number of store commits.
     commits: AtomicU64,
@@ -89,7 +89,7 @@ pub struct Stopped {
 impl Shared {
     /// Waits until a caller cancels a request.
     pub(super) async fn cancelled(&self) {
-        self.cancelled_some.notified().await;
+        self.cancellation.notified().await;
     }
 
     /// Returns the requests cancelled since the last call.
@@ -134,7 +134,7 @@ impl Shared {
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
         cancelled.push(id);
-        self.cancelled_some.notify_one();
+        self.cancellation.notify_one();
     }
 
     fn stopped(&self) -> Stopped {
@@ -211,6 +211,7 @@ impl Handle {
         if self.requests.send(request).await.is_err() {
             return Err(self.shared.stopped());
         }
+
         let mut waiting = Waiting {
             shared: &self.shared,
             id,
@@ -222,7 +223,7 @@ impl Handle {
             answer = &mut answer => answer,
             () = unwanted => {
                 // This is queued behind the request itself. If sending fails, so does the reply.
-                let _ = self.requests.send(Request::TakeBack(id)).await;
+                let _ = self.requests.send(Request::Cancel(id)).await;
                 answer.await
             }
         };
@@ -230,7 +231,7 @@ impl Handle {
         answer.map_err(|_| self.shared.stopped())
     }
 
-    /// Sends a query to another peer and waits for its reply, which may never come. `None` if no Weft leads there.
+    /// Sends a query to another peer and waits for its reply, which may never come. `None` if there is no route through Weft peers.
     pub(crate) async fn query(&self, peer: PeerName, query: Query) -> Option<Value> {
         let (number, reply) = self.shared.queries.expect(peer)?;
         self.send_query(peer, &Message::Query(number, query))
@@ -249,12 +250,12 @@ impl Handle {
         self.shared.peer_changes.subscribe()
     }
 
-    /// Returns the queries of other peers, to the first caller.
+    /// Returns the receiver of other peers' queries. Only the first caller gets it.
     pub(crate) fn take_queries(&self) -> Option<mpsc::Receiver<Incoming>> {
         self.shared.queries.take_incoming()
     }
 
-    /// Returns the tests of relays that the node requests, to the first caller.
+    /// Returns the receiver of the relay tests that the node requests. Only the first caller gets it.
     pub(crate) fn take_relay_tests(&self) -> Option<mpsc::Receiver<node::RelayTest>> {
         self.shared.queries.take_relay_tests()
     }

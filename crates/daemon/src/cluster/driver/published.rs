@@ -10,20 +10,20 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::sync::watch;
 
 /// A view and the node's change counter when it was built.
-type Dated<T> = Option<(u64, Arc<T>)>;
+type Versioned<T> = Option<(u64, Arc<T>)>;
 
 /// The driver's end.
 #[derive(Debug)]
 pub(super) struct Publisher<T> {
     wanted: Arc<AtomicBool>,
-    newest: watch::Sender<Dated<T>>,
+    newest: watch::Sender<Versioned<T>>,
 }
 
 /// A reader's end.
 #[derive(Debug)]
 pub(super) struct Reader<T> {
     wanted: Arc<AtomicBool>,
-    newest: watch::Receiver<Dated<T>>,
+    newest: watch::Receiver<Versioned<T>>,
 }
 
 impl<T> Clone for Reader<T> {
@@ -43,14 +43,19 @@ pub(super) fn published<T>() -> (Publisher<T>, Reader<T>) {
         wanted: Arc::clone(&wanted),
         newest,
     };
-    let newest = sender;
-    (Publisher { wanted, newest }, reader)
+
+    let publisher = Publisher {
+        wanted,
+        newest: sender,
+    };
+    (publisher, reader)
 }
 
 impl<T> Publisher<T> {
     /// Publishes a view if a reader has requested one and the node has changed since the last view.
     pub(super) fn refresh(&self, changes: u64, make: impl FnOnce() -> T) {
-        if self.wanted.swap(false, Ordering::AcqRel) && !is_of(&self.newest.borrow(), changes) {
+        if self.wanted.swap(false, Ordering::AcqRel) && !is_current(&self.newest.borrow(), changes)
+        {
             let _ = self.newest.send_replace(Some((changes, Arc::new(make()))));
         }
     }
@@ -73,19 +78,21 @@ impl<T> Reader<T> {
         // Hold the old view until it is replaced, so that the reader, not the driver, frees the data that only this
         // view references: the entries of peers that have changed since.
         let stale = newest.borrow().clone();
-        if !is_of(&stale, changes) {
+        if !is_current(&stale, changes) {
             self.wanted.store(true, Ordering::Release);
             wake();
         }
-        let found = newest.wait_for(|view| is_of(view, changes)).await;
+
+        let found = newest.wait_for(|view| is_current(view, changes)).await;
         let view = found.ok()?.as_ref().map(|(_, view)| Arc::clone(view));
         drop(stale);
         view
     }
 }
 
-fn is_of<T>(view: &Dated<T>, changes: u64) -> bool {
-    view.as_ref().is_some_and(|(at, _)| *at >= changes)
+fn is_current<T>(view: &Versioned<T>, changes: u64) -> bool {
+    view.as_ref()
+        .is_some_and(|(built_at, _)| *built_at >= changes)
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ use wire::PeerName;
 
 use crate::base::{clock, random};
 
-/// How many queries of all other peers are admitted at once, and the time in which one more is.
+/// The rate limit for the queries of all other peers together: the burst size, and the refill interval of one token.
 const BURST: u32 = 40;
 const INTERVAL: Duration = Duration::from_millis(50);
 /// The largest message that is parsed without being an awaited reply.
@@ -49,7 +49,7 @@ pub(crate) struct Queries {
     budget: Mutex<TokenBucket>,
     admitted: mpsc::Sender<Incoming>,
     incoming: Mutex<Option<mpsc::Receiver<Incoming>>>,
-    /// The queries that the node itself wants asked.
+    /// The queries that the node itself wants to send.
     relay_tests: mpsc::Sender<RelayTest>,
     requested_tests: Mutex<Option<mpsc::Receiver<RelayTest>>>,
 }
@@ -70,12 +70,12 @@ impl Default for Queries {
 }
 
 impl Queries {
-    /// Returns the queries that are admitted, to the first caller.
+    /// Returns the receiver of admitted queries. Only the first caller gets it.
     pub(crate) fn take_incoming(&self) -> Option<mpsc::Receiver<Incoming>> {
         lock(&self.incoming).take()
     }
 
-    /// Returns the tests of relays that the node requests, to the first caller.
+    /// Returns the receiver of the relay tests that the node requests. Only the first caller gets it.
     pub(super) fn take_relay_tests(&self) -> Option<mpsc::Receiver<RelayTest>> {
         lock(&self.requested_tests).take()
     }
@@ -95,7 +95,7 @@ impl Queries {
         Some((number, receiver))
     }
 
-    /// Takes a message of a peer. One that is malformed, unasked for or over the limit is dropped.
+    /// Handles a message from a peer. One that is malformed, unsolicited or over the rate limit is dropped.
     pub(super) fn receive(&self, peer: PeerName, bytes: &[u8]) {
         let mut awaited = lock(&self.awaited);
         awaited.retain(|_, sender| !sender.is_closed());
@@ -104,11 +104,12 @@ impl Queries {
         {
             return;
         }
+
         match serde_json::from_slice(bytes) {
             Ok(Received::Reply(number, text)) => {
-                let _ = awaited
-                    .remove(&(peer, number))
-                    .map(|it| it.send(Reply(text)));
+                if let Some(sender) = awaited.remove(&(peer, number)) {
+                    let _ = sender.send(Reply(text));
+                }
             }
             Ok(Received::Query(number, query)) => {
                 if lock(&self.budget).take(clock::now()).is_ok() {
@@ -127,7 +128,7 @@ fn printable(value: Value) -> Value {
         Value::Array(values) => values.into_iter().map(printable).collect(),
         Value::Object(fields) => fields
             .into_iter()
-            .map(|(name, it)| (name, printable(it)))
+            .map(|(name, field)| (name, printable(field)))
             .collect(),
         Value::Null | Value::Bool(_) | Value::Number(_) => value,
     }

@@ -15,7 +15,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use wire::PeerName;
 
-use super::fake::{self, Air, Deed, FakeDisk, FakePlane, Journal};
+use super::fake::{self, FakeDisk, FakeNetwork, FakePlane, Journal, Operation};
 use super::*;
 use crate::base::task::{Task, Tasks};
 use crate::cluster::links;
@@ -38,7 +38,7 @@ struct Stage {
 
 impl Stage {
     /// Creates the stage of the `n`-th peer.
-    fn new(n: u8, air: &Air) -> Self {
+    fn new(n: u8, network: &FakeNetwork) -> Self {
         let us = PeerName::from_u64(0x0200_0000_0000 + u64::from(n));
         let journal = Journal::default();
         let (disk, disk_is_full) = FakeDisk::new(&journal);
@@ -52,18 +52,18 @@ impl Stage {
             watch::channel(BTreeSet::new()).1,
             &Tasks::default(),
         );
-        let plane = FakePlane::new(us, air, &journal);
+        let plane = FakePlane::new(us, network, &journal);
         let node = Node::new(
             fake::config(us, n, Init::Consensus(Some(3))),
             [n; 32],
             clock::now(),
         );
-        let (teller, heard) = std::sync::mpsc::channel();
-        let names = Box::new(move |changes| teller.send(changes).expect("somebody listens"));
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let names = Box::new(move |changes| sender.send(changes).expect("somebody listens"));
         let (driver, handle) = Driver::new(node, links, Box::new(plane.clone()), names, store);
         journal.take();
         Self {
-            names: heard,
+            names: receiver,
             driver,
             handle,
             plane,
@@ -76,7 +76,7 @@ impl Stage {
 
     /// Returns a stage with a link that the node does not know, and the link's remote end.
     async fn with_link(n: u8) -> (Self, LinkId, TcpStream) {
-        let mut stage = Self::new(n, &Air::default());
+        let mut stage = Self::new(n, &FakeNetwork::default());
         let listener = TcpListener::bind((LOOPBACK, 0)).await.expect("a port");
         let address = listener.local_addr().expect("bound");
         let near = TcpStream::connect(address).await.expect("connect");
@@ -147,7 +147,7 @@ fn given_name(hostname: &str) -> AddName {
 
 #[tokio::test]
 async fn a_name_that_is_refused_does_not_stay_stored() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     for (hostname, is_accepted) in [("a.weave.local", true), ("a.example.org", false)] {
         let added = drive(&mut stage.driver, stage.handle.ask(given_name(hostname))).await;
         assert_eq!(added.expect("an answer").is_ok(), is_accepted);
@@ -161,15 +161,15 @@ async fn what_is_sent_before_a_link_is_closed_arrives() {
     let (mut stage, link, mut far) = Stage::with_link(1).await;
     stage
         .driver
-        .carry_out_all(vec![send(link), Output::Close { link }]);
-    let mut heard = Vec::new();
-    far.read_to_end(&mut heard).await.expect("an end");
-    assert_eq!(heard, b"promise");
+        .execute_all(vec![send(link), Output::Close { link }]);
+    let mut received = Vec::new();
+    far.read_to_end(&mut received).await.expect("an end");
+    assert_eq!(received, b"promise");
 }
 
 #[tokio::test]
 async fn a_name_that_cannot_be_stored_is_not_registered() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     stage.disk_is_full.store(true, Ordering::Relaxed);
     let added = drive(
         &mut stage.driver,
@@ -186,7 +186,7 @@ async fn a_name_that_cannot_be_stored_is_not_registered() {
 
 #[tokio::test]
 async fn requests_that_wait_together_share_one_transaction() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     let targets = [1, 2, 3, 4].map(|port| SocketAddr::from((LOOPBACK, port)));
     let mut calls: Vec<_> = targets
         .iter()
@@ -210,7 +210,7 @@ async fn requests_that_wait_together_share_one_transaction() {
 
 #[tokio::test]
 async fn tunnel_events_are_taken_however_much_else_there_is() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     for _ in 0..EVENTS_PER_TURN / 2 {
         stage.plane.tell(heartbeat());
         let ended = LinkEvent::Ended(LinkId::inbound(9), "EOF".to_owned());
@@ -222,19 +222,21 @@ async fn tunnel_events_are_taken_however_much_else_there_is() {
 
 #[tokio::test]
 async fn probe_follows_the_snapshot_that_knows_its_tunnel() {
-    let air = Air::default();
-    let (a, b) = (Stage::new(1, &air), Stage::new(2, &air));
+    let network = FakeNetwork::default();
+    let (a, b) = (Stage::new(1, &network), Stage::new(2, &network));
     let probes = async {
         let connected = a.handle.ask(connect(b.address)).await;
         assert!(matches!(connected, Ok(())));
         for journal in [&a.journal, &b.journal] {
-            let deeds = journal.until(|deed| matches!(deed, Deed::Probe(_))).await;
+            let deeds = journal
+                .until(|operation| matches!(operation, Operation::Probe(_)))
+                .await;
             let mut known = Vec::new();
-            for deed in deeds {
-                match deed {
-                    Deed::Durable => {}
-                    Deed::Program(links) => known = links,
-                    Deed::Probe(link) => assert!(known.contains(&link), "{link:?} {known:?}"),
+            for operation in deeds {
+                match operation {
+                    Operation::Durable => {}
+                    Operation::Program(links) => known = links,
+                    Operation::Probe(link) => assert!(known.contains(&link), "{link:?} {known:?}"),
                 }
             }
         }
@@ -248,7 +250,7 @@ async fn probe_follows_the_snapshot_that_knows_its_tunnel() {
 
 #[tokio::test]
 async fn link_whose_queue_is_full_ends_and_the_node_hears_why() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     let listener = TcpListener::bind((LOOPBACK, 0)).await.expect("a port");
     let address = listener.local_addr().expect("bound");
     let handle = stage.handle.clone();
@@ -263,8 +265,8 @@ async fn link_whose_queue_is_full_ends_and_the_node_hears_why() {
     let _far = drive(&mut stage.driver, greeted).await;
     let link = LinkId::outbound(0);
     assert!(stage.driver.links.contains(link));
-    stage.driver.carry_out_all((0..2000).map(|_| send(link)));
-    stage.driver.carry_out();
+    stage.driver.execute_all((0..2000).map(|_| send(link)));
+    stage.driver.execute_outputs();
     assert!(!stage.driver.links.contains(link));
     let targets = drive(&mut stage.driver, targets(&handle)).await;
     let [target] = &targets[..] else {
@@ -279,7 +281,7 @@ async fn link_whose_queue_is_full_ends_and_the_node_hears_why() {
 /// Runs a driver as the daemon does until it fails. Returns its error, and the errors of a pending request and of a
 /// later one.
 async fn fatal(hurt: impl FnOnce(&FakePlane)) -> (String, [String; 2]) {
-    let stage = Stage::new(1, &Air::default());
+    let stage = Stage::new(1, &FakeNetwork::default());
     let tasks = Tasks::default();
     let _driver = tasks.keep("driver", stage.driver.run());
     let pending = stage.handle.ask(pending());
@@ -306,25 +308,25 @@ async fn end_of_the_data_plane_ends_the_driver_and_who_waits_hears_why() {
         message: "index out of bounds".to_owned(),
     };
     let why = ended.to_string();
-    let (end, told) = fatal(|plane| plane.end(ended)).await;
+    let (end, errors) = fatal(|plane| plane.end(ended)).await;
     assert_eq!(end, format!("driver: {why}"));
-    for told in told {
-        assert_eq!(told, format!("the daemon is stopping: {why}"));
+    for error in errors {
+        assert_eq!(error, format!("the daemon is stopping: {why}"));
     }
 }
 
 #[tokio::test]
 async fn panic_of_the_driver_is_told_to_who_waits() {
-    let (end, told) = fatal(FakePlane::break_down).await;
+    let (end, errors) = fatal(FakePlane::break_down).await;
     assert_eq!(end, "driver panicked: an event of no tunnel");
-    for told in told {
-        assert_eq!(told, "the daemon is stopping: the driver panicked");
+    for error in errors {
+        assert_eq!(error, "the daemon is stopping: the driver panicked");
     }
 }
 
 #[tokio::test]
 async fn who_got_a_reply_reads_a_state_that_contains_its_effect() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     let handle = stage.handle.clone();
     let nobody = |n: u8| SocketAddr::from(([127, 0, 0, n], 9));
     let talk = async {
@@ -347,7 +349,7 @@ async fn who_got_a_reply_reads_a_state_that_contains_its_effect() {
 
 #[tokio::test]
 async fn who_got_a_reply_to_a_name_finds_that_it_was_told() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     let add = AddName {
         hostname: Hostname::parse("web.weave.local").expect("a name"),
         container: "c1".to_owned(),
@@ -357,13 +359,13 @@ async fn who_got_a_reply_to_a_name_finds_that_it_was_told() {
     let handle = stage.handle.clone();
     let reply = drive(&mut stage.driver, handle.ask(add)).await;
     assert_eq!(reply, Ok(Ok(())));
-    let told = stage.names.try_recv().expect("told by now");
-    assert!(matches!(&told[..], [ZoneChange::Added(live)] if live.address.octets()[3] == 1));
+    let changes = stage.names.try_recv().expect("told by now");
+    assert!(matches!(&changes[..], [ZoneChange::Added(live)] if live.address.octets()[3] == 1));
 }
 
 #[tokio::test]
 async fn however_many_read_the_driver_makes_one_snapshot_in_a_turn() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     for round in 0..3 {
         stage.plane.tell(heartbeat());
         assert!(stage.driver.turn().await.expect("a turn").is_continue());
@@ -387,7 +389,7 @@ async fn however_many_read_the_driver_makes_one_snapshot_in_a_turn() {
 
 #[tokio::test]
 async fn driver_makes_no_view_that_nobody_wants() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     let handle = stage.handle.clone();
     let ask = handle.ask(connect(stage.address));
     assert!(drive(&mut stage.driver, ask).await.is_ok());
@@ -400,7 +402,7 @@ async fn driver_makes_no_view_that_nobody_wants() {
 
 #[tokio::test]
 async fn state_that_did_not_change_is_read_without_the_driver() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     let handle = stage.handle.clone();
     let first = drive(&mut stage.driver, handle.snapshot()).await;
     // The driver does not run in between.
@@ -410,7 +412,7 @@ async fn state_that_did_not_change_is_read_without_the_driver() {
 
 #[tokio::test]
 async fn a_request_that_is_taken_back_is_answered_in_any_case() {
-    let mut stage = Stage::new(1, &Air::default());
+    let mut stage = Stage::new(1, &FakeNetwork::default());
     let handle = stage.handle.clone();
     // Two others have to agree to the ring first.
     let waits = handle.ask_unless(pending(), std::future::ready(()));

@@ -16,7 +16,7 @@ const WAITING_MAX: usize = 1024;
 /// The maximum number of queued connections per source.
 const SOURCE_MAX: usize = 64;
 /// How long the remote end waits for our first message before it times out.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum number of sources whose last turn is remembered.
 const SERVED_MAX: usize = 8192;
 
@@ -35,7 +35,7 @@ pub(super) struct AcceptQueue<T> {
 struct Queued<T> {
     since: Instant,
     is_peer: bool,
-    visitor: T,
+    connection: T,
 }
 
 impl<T> AcceptQueue<T> {
@@ -56,19 +56,25 @@ impl<T> AcceptQueue<T> {
 
     /// Enqueues a connection; `is_peer` says that a peer is known at its address. Returns the number of connections
     /// dropped: those that expired and, if there is no room, the oldest one of the source with the most.
-    pub(super) fn enter(&mut self, from: IpAddr, is_peer: bool, visitor: T, now: Instant) -> usize {
+    pub(super) fn enter(
+        &mut self,
+        from: IpAddr,
+        is_peer: bool,
+        connection: T,
+        now: Instant,
+    ) -> usize {
         let before = self.count;
-        self.dismiss(now);
+        self.drop_expired(now);
+
         // A peer is keyed by its exact address, so that others in its prefix cannot use its turn.
         let source = if is_peer {
             from.to_canonical()
         } else {
             source_of(from)
         };
-        if let Some(queue) = self
-            .waiting
-            .get_mut(&source)
-            .filter(|queue| queue.len() >= SOURCE_MAX)
+
+        if let Some(queue) = self.waiting.get_mut(&source)
+            && queue.len() >= SOURCE_MAX
         {
             queue.remove(0);
             self.count -= 1;
@@ -76,20 +82,22 @@ impl<T> AcceptQueue<T> {
         if self.count >= WAITING_MAX {
             self.make_room();
         }
-        let turned_away = before - self.count;
-        let visitor = Queued {
+
+        let dropped = before - self.count;
+        let queued = Queued {
             since: now,
             is_peer,
-            visitor,
+            connection,
         };
-        self.waiting.entry(source).or_default().push(visitor);
+        self.waiting.entry(source).or_default().push(queued);
         self.count += 1;
-        turned_away
+        dropped
     }
 
     /// Dequeues the next connection to admit.
     pub(super) fn leave(&mut self, now: Instant) -> Option<T> {
-        self.dismiss(now);
+        self.drop_expired(now);
+
         let is_turn_of_peers = self.turns.is_multiple_of(2);
         let latest =
             |queue: &Vec<Queued<T>>| queue.last().map(|latest| (latest.is_peer, latest.since));
@@ -104,31 +112,36 @@ impl<T> AcceptQueue<T> {
         };
         let (source, _) = self.waiting.iter().max_by_key(rank)?;
         let source = *source;
+
         self.turns += 1;
         self.served.insert(source, self.turns);
         if self.served.len() > SERVED_MAX {
             let oldest = self.served.iter().min_by_key(|(_, turn)| **turn);
             let oldest = oldest.map(|(source, _)| *source);
-            oldest.map(|source| self.served.remove(&source));
+            if let Some(source) = oldest {
+                self.served.remove(&source);
+            }
         }
+
         let queue = self.waiting.get_mut(&source).expect("it was just seen");
-        let visitor = queue.pop().expect("no queue is empty");
+        let queued = queue.pop().expect("no queue is empty");
         if queue.is_empty() {
             self.waiting.remove(&source);
         }
         self.count -= 1;
-        Some(visitor.visitor)
+        Some(queued.connection)
     }
 
     /// Drops the connections whose remote end has timed out.
-    fn dismiss(&mut self, now: Instant) {
+    fn drop_expired(&mut self, now: Instant) {
         self.waiting.retain(|_, queue| {
-            queue.retain(|visitor| now.saturating_duration_since(visitor.since) < PATIENCE);
+            queue.retain(|queued| now.saturating_duration_since(queued.since) < REMOTE_TIMEOUT);
             !queue.is_empty()
         });
         self.count = self.waiting.values().map(Vec::len).sum();
     }
 
+    /// Drops the oldest connection of the source that has the most. Among equals, an unknown source loses before a peer.
     fn make_room(&mut self) {
         let queues = self.waiting.iter_mut();
         let longest = queues.max_by_key(|(_, queue)| {
@@ -138,6 +151,7 @@ impl<T> AcceptQueue<T> {
                 std::cmp::Reverse(queue[0].since),
             )
         });
+
         let (source, queue) = longest.expect("somebody waits");
         queue.remove(0);
         let source = *source;
@@ -178,7 +192,8 @@ mod tests {
                 assert_eq!(queue.leave(start), Some(true));
             }
             let waited = 'served: loop {
-                let is_due = tried.is_none_or(|at| now >= at + PATIENCE + Duration::from_secs(5));
+                let is_due =
+                    tried.is_none_or(|at| now >= at + REMOTE_TIMEOUT + Duration::from_secs(5));
                 if now >= arrival && is_due {
                     queue.enter(good, is_peer, true, now);
                     tried = Some(now);
@@ -256,9 +271,9 @@ mod tests {
     fn who_waits_longer_than_he_would_is_turned_away() {
         let (mut queue, now) = (AcceptQueue::new(), clock());
         queue.enter(ip(1), false, 1, now);
-        assert_eq!(queue.enter(ip(2), false, 2, now + PATIENCE), 1);
-        assert_eq!(queue.leave(now + PATIENCE), Some(2));
-        assert_eq!(queue.leave(now + PATIENCE), None);
+        assert_eq!(queue.enter(ip(2), false, 2, now + REMOTE_TIMEOUT), 1);
+        assert_eq!(queue.leave(now + REMOTE_TIMEOUT), Some(2));
+        assert_eq!(queue.leave(now + REMOTE_TIMEOUT), None);
     }
 
     #[test]

@@ -1,7 +1,7 @@
 //! Keeps links out of Weft's own network (docs/internals/mesh.md#links-inside-the-overlay).
 //!
 //! A link whose packets enter the bridge is carried by the tunnels that it is meant to provide. Once routes use it, its
-//! packets circle. The route to the peer shows this only if it leads to the bridge itself. If it leads into a VPN, a
+//! packets loop. The route to the peer shows this only if it leads to the bridge itself. If it leads into a VPN, a
 //! probe finds out where the VPN sends its packets.
 
 mod pattern;
@@ -27,7 +27,7 @@ const GROUP_MAX: usize = 16;
 const WAITING_MAX: usize = 256;
 /// How often a working link through a VPN is probed.
 const PERIOD: Duration = Duration::from_secs(60);
-/// How often a link is checked after its tunnels have failed, and at which interval. Packets that still circle can crowd
+/// How often a link is checked after its tunnels have failed, and at which interval. Packets that still loop can crowd
 /// out the first probe.
 const RECHECKS: usize = 3;
 const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -63,7 +63,7 @@ enum Route {
     Tunnel,
 }
 
-/// How a link came about, which decides when its path is first checked.
+/// How a link was created, which decides when its path is first checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
     /// The dial has checked it.
@@ -96,12 +96,14 @@ impl<T: Copy + Send + 'static> Service<T> {
                 let mut paths: Vec<Path> = group.iter().map(|(path, _)| *path).collect();
                 paths.sort_unstable();
                 paths.dedup();
+
                 let bridge = bridge.clone();
                 let answers = task::run_blocking(move || answer(&bridge, &paths)).await;
                 let answers = answers.unwrap_or_else(|error| {
                     tracing::info!(%error, "cannot check whether a path leads through Weft's own network");
                     BTreeMap::new()
                 });
+
                 for (path, reply) in group.drain(..) {
                     if let Some(answer) = answers.get(&path) {
                         // The link may have ended meanwhile.
@@ -152,13 +154,14 @@ impl Detector {
         };
         let route = self.route(path).await;
         if route != Route::Inside {
-            // A VPN may send nothing on until the connection has made it set up its session.
+            // A VPN may forward nothing until the connection has made it set up its session.
             let stream = dial.await?;
             let path = Path::of(&stream).unwrap_or(path);
             if !self.is_inside(path, route).await {
                 return Ok(stream);
             }
         }
+
         Err(format!("dial tcp {remote}: {INSIDE_OVERLAY}"))
     }
 
@@ -185,6 +188,7 @@ impl Detector {
             }
             Origin::Resumed => tunnels_failed.notify_one(),
         }
+
         tokio::select! {
             () = reader => Ok(()),
             () = self.watch(path, route, &tunnels_failed) => Err(Inside),
@@ -207,7 +211,7 @@ impl Detector {
     }
 
     /// Returns once a path is found to lead through the bridge. `failed` is notified when the link's tunnels stop working,
-    /// which they do as soon as their packets circle.
+    /// which they do as soon as their packets loop.
     async fn watch(&self, path: Path, mut route: Option<Route>, failed: &Notify) {
         let mut rechecks = 0;
         loop {
@@ -221,6 +225,7 @@ impl Detector {
                 () = tokio::time::sleep(pause), if route != Some(Route::Outside) => {}
             }
             rechecks = rechecks.saturating_sub(1);
+
             let found = *route.insert(self.route(path).await);
             if self.is_inside(path, found).await {
                 return;
@@ -242,6 +247,7 @@ fn look_up(netlink: &mut Netlink, bridge: &str, path: Path) -> Result<Route, Lin
     let Some(link) = netlink.link_by_index(index)? else {
         return Ok(Route::Outside);
     };
+
     if link.name == bridge {
         // The operator may have made a network card a port of the bridge, and the route does not tell which port it takes.
         let mut ports = netlink.links()?.into_iter();
@@ -253,6 +259,7 @@ fn look_up(netlink: &mut Netlink, bridge: &str, path: Path) -> Result<Route, Lin
             Route::Inside
         });
     }
+
     if link.name == linux::datapath::wireguard::NAME {
         return Ok(Route::Inside);
     }

@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use crate::base::clock;
 
 /// The interval from a write to the first sample of the TCP state, and between samples.
-const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of rejected acknowledgements that make a link stale. A single one may be the peer's keepalive.
 const REFUSED_MIN: u32 = 2;
 /// How long no acknowledgement must have been accepted as well, because some are rejected only due to reordering.
@@ -32,12 +32,14 @@ pub(super) async fn out_of_step(
         written.notified().await;
         let mut watch = Watch::default();
         loop {
-            tokio::time::sleep(LOOK_INTERVAL).await;
-            let Some(seen) = TcpAckState::of(stream).filter(|seen| seen.unacknowledged > 0) else {
+            tokio::time::sleep(SAMPLE_INTERVAL).await;
+            let Some(sample) = TcpAckState::of(stream).filter(|sample| sample.unacknowledged > 0)
+            else {
                 break;
             };
+
             let now = clock::now();
-            if watch.is_out_of_step(seen, now) {
+            if watch.is_out_of_step(sample, now) {
                 return;
             }
             if let Some(duration) = watch.stalled_for(now) {
@@ -50,7 +52,7 @@ pub(super) async fn out_of_step(
 /// Whether a write was the last activity on a link that has just ended. A peer that dies at that moment causes a false
 /// positive, which costs one dial.
 pub(super) fn was_given_up(stream: &TcpStream) -> bool {
-    TcpAckState::of(stream).is_some_and(|seen| seen.since_write < seen.since_acknowledgement)
+    TcpAckState::of(stream).is_some_and(|sample| sample.since_write < sample.since_acknowledgement)
 }
 
 /// Evaluates successive samples of a link that has data in flight.
@@ -67,11 +69,20 @@ impl Watch {
         Some(now - first_at)
     }
 
-    fn is_out_of_step(&mut self, seen: TcpAckState, now: Instant) -> bool {
-        self.first
-            .take_if(|(at, _)| seen.since_acknowledgement < now - *at);
-        let (at, before) = *self.first.get_or_insert((now, seen.segments_without_data));
-        now - at >= UNANSWERED_MIN && seen.segments_without_data.wrapping_sub(before) >= REFUSED_MIN
+    fn is_out_of_step(&mut self, sample: TcpAckState, now: Instant) -> bool {
+        // An acknowledgement that was accepted after the first sample restarts the observation.
+        if self
+            .first
+            .is_some_and(|(at, _)| sample.since_acknowledgement < now - at)
+        {
+            self.first = None;
+        }
+
+        let (at, before) = *self
+            .first
+            .get_or_insert((now, sample.segments_without_data));
+        now - at >= UNANSWERED_MIN
+            && sample.segments_without_data.wrapping_sub(before) >= REFUSED_MIN
     }
 }
 
@@ -103,13 +114,13 @@ mod tests {
         let (mut watch, start) = (Watch::default(), clock::now());
         (250..10_000).step_by(250).find(|millis| {
             let last = taken.iter().rfind(|at| *at <= millis);
-            let seen = TcpAckState {
+            let sample = TcpAckState {
                 unacknowledged: 1,
                 since_write: Duration::ZERO,
                 since_acknowledgement: Duration::from_millis(last.map_or(20_000, |at| millis - at)),
                 segments_without_data: arrivals.iter().map(|at| u32::from(at <= millis)).sum(),
             };
-            watch.is_out_of_step(seen, start + Duration::from_millis(*millis))
+            watch.is_out_of_step(sample, start + Duration::from_millis(*millis))
         })
     }
 }

@@ -56,7 +56,8 @@ impl Links {
                     .insert(link, (token, clock::now() + TIMEOUT));
             }
             StreamRequest::Dial(remote, token) => {
-                let (events, from) = (self.events.clone(), (self.bind, 0));
+                let events = self.events.clone();
+                let from = (self.bind, 0);
                 let task = self.tasks.spawn("TCP tunnel dial", async move {
                     let opened = async {
                         let mut stream = dial(remote, from, TIMEOUT)
@@ -87,6 +88,7 @@ impl Links {
             .invite_socket
             .as_deref()
             .and_then(Inviter::find);
+
         if self.streams.tokens.is_empty() && inviter.is_none() {
             return Some(stream);
         }
@@ -100,7 +102,7 @@ impl Links {
         None
     }
 
-    /// Returns the link whose token this is, once.
+    /// Returns the link that a token belongs to, and invalidates the token.
     pub fn redeem(&mut self, token: &Token) -> Option<LinkId> {
         let mut tokens = self.streams.tokens.iter();
         let link = *tokens.find(|(_, (known, _))| known == token)?.0;
@@ -119,7 +121,9 @@ async fn sort_by_start(
     let peeked = tokio::time::timeout(SORT_TIMEOUT, stream.peek(&mut start)).await;
     let length = peeked.ok().and_then(Result::ok).unwrap_or(0);
 
-    if let Some(inviter) = inviter.filter(|_| Inviter::expects(&start[..length])) {
+    if let Some(inviter) = inviter
+        && Inviter::expects(&start[..length])
+    {
         if let Err(error) = inviter.pass(stream) {
             tracing::debug!(%remote, %error, "cannot pass a connection to 'weft invite'");
         }

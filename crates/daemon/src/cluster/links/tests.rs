@@ -84,9 +84,9 @@ async fn last_words_arrive_whole_even_if_the_other_end_had_said_more_than_was_re
         let link = links.adopt(stream);
         links.send(link, words.clone()).expect("room");
         links.part(link);
-        let mut heard = Vec::new();
-        let end = other.read_to_end(&mut heard).await;
-        assert_eq!(heard.len(), words.len(), "{end:?}");
+        let mut received = Vec::new();
+        let end = other.read_to_end(&mut received).await;
+        assert_eq!(received.len(), words.len(), "{end:?}");
         end.expect("an end without a reset");
     }
 }
@@ -183,9 +183,9 @@ async fn a_link_that_is_handed_over_in_the_middle_of_a_message_says_every_byte_o
     for part in words.chunks(20_000_000) {
         old.send(link, part.to_vec()).expect("room");
     }
-    let mut heard = vec![0; words.len()];
+    let mut received = vec![0; words.len()];
     other
-        .read_exact(&mut heard[..1])
+        .read_exact(&mut received[..1])
         .await
         .expect("the beginning");
     let _pause = old.pause();
@@ -200,6 +200,9 @@ async fn a_link_that_is_handed_over_in_the_middle_of_a_message_says_every_byte_o
         unsent,
     )
     .expect("room");
-    other.read_exact(&mut heard[1..]).await.expect("the rest");
-    assert!(heard == words);
+    other
+        .read_exact(&mut received[1..])
+        .await
+        .expect("the rest");
+    assert!(received == words);
 }

@@ -55,7 +55,10 @@ impl Inquiry<'_> {
                 ..Destination::default()
             });
         }
-        let (names, source, name) = (self.node.names.clone(), from.to_vec(), word.to_owned());
+
+        let names = self.node.names.clone();
+        let source = from.to_vec();
+        let name = word.to_owned();
         let look_up = move || {
             let names = names?;
             let projects = projects_of(&source, &names);
@@ -128,7 +131,8 @@ impl Inquiry<'_> {
         word: &str,
         error: ExplainError,
     ) -> Result<Destination, ExplainError> {
-        let (names, name) = (self.node.names.clone(), word.to_owned());
+        let names = self.node.names.clone();
+        let name = word.to_owned();
         let of_service = task::run_blocking(move || in_only_project(&name, &names?)).await;
         match of_service {
             Some(addresses) => Ok(Destination::of_name(addresses)),
@@ -184,6 +188,7 @@ impl Inquiry<'_> {
             .folded()
             .trim_end_matches('.');
         let word = word.trim_end_matches('.');
+
         let is_meant = |name: &String| {
             let short = name
                 .strip_suffix(domain)
@@ -264,7 +269,8 @@ impl Inquiry<'_> {
             .await
             .unwrap_or_default();
 
-        let (mut containers, mut has_ipv6) = (BTreeMap::<_, Vec<Ipv4Addr>>::new(), BTreeSet::new());
+        let mut containers = BTreeMap::<_, Vec<Ipv4Addr>>::new();
+        let mut has_ipv6 = BTreeSet::new();
         for entry in entries
             .iter()
             .filter(|entry| to.addresses.contains(&entry.address))

@@ -18,14 +18,19 @@ impl Inquiry<'_> {
             return false;
         };
         let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.".contains(c);
-        let is_ours =
-            |name: &Hostname| self.node.names.iter().any(|it| name.is_within(it.domain()));
+        let is_ours = |name: &Hostname| {
+            self.node
+                .names
+                .iter()
+                .any(|names| name.is_within(names.domain()))
+        };
+
         word.chars().all(is_plain)
             && last.starts_with(|c: char| c.is_ascii_alphabetic())
             && Hostname::parse(word).is_ok_and(|name| !is_ours(&name))
     }
 
-    /// Has the source look a name up.
+    /// Asks the source's host to resolve a name as the source would.
     pub(super) async fn test_name(
         &self,
         found: &Found,
@@ -45,6 +50,7 @@ impl Inquiry<'_> {
             }
             None => None,
         };
+
         NameTest {
             name,
             registered,
@@ -54,11 +60,12 @@ impl Inquiry<'_> {
 
     /// Examines the gateway through which one end reaches the other.
     pub(super) async fn gateway(&self, found: &Found, end: usize) -> Gateway {
-        let (own, to) = (found.addresses[end], found.addresses[1 - end]);
-        let route = found.ends[end].interface.as_ref().and_then(|it| {
-            let hop = it.next_hop.as_ref()?;
+        let own = found.addresses[end];
+        let to = found.addresses[1 - end];
+        let route = found.ends[end].interface.as_ref().and_then(|interface| {
+            let hop = interface.next_hop.as_ref()?;
             Some((
-                it.route,
+                interface.route,
                 ipv4(hop.gateway?)?,
                 hop.source.and_then(ipv4).unwrap_or(own),
             ))
@@ -73,6 +80,7 @@ impl Inquiry<'_> {
         } else {
             (None, found.recent_holder(end))
         };
+
         let query = Query::Forward(Forward { gateway, from, to });
         let forwarding = match host {
             Some(host) => self.peers.ask(host, query, PROBE_TIMEOUT).await,

@@ -18,14 +18,15 @@ use crate::dns::Dns;
 
 /// How long a lookup may take in all: long enough for three silent resolvers.
 pub(crate) const TIME_MAX: Duration = Duration::from_secs(16);
-/// A query is sent so often, this far apart. Together they are the C library's timeout, within which Weft's server gives up.
+/// How often a query is sent, and the time between attempts. In all that is the C library's timeout, within which Weft's
+/// server gives up.
 const ATTEMPTS: u32 = 5;
 const ATTEMPT_TIME: Duration = Duration::from_secs(1);
 const RESPONSE_BYTES_MAX: usize = 4096;
 const ADDRESSES_MAX: usize = 256;
 
-/// Lookups can be slow, so they may take only some of the turns in which queries are answered.
-static TURNS: Semaphore = Semaphore::const_new(4);
+/// Limits concurrent lookups. They can be slow, and must not occupy every slot in which diagnostic queries are answered.
+static LOOKUP_PERMITS: Semaphore = Semaphore::const_new(4);
 
 /// Looks the name up, or returns `None` if the container is not on this host.
 pub(crate) async fn resolve(
@@ -33,11 +34,11 @@ pub(crate) async fn resolve(
     dns: Option<Dns>,
     request: Resolve,
 ) -> Option<Resolved> {
-    let Ok(turn) = TURNS.try_acquire() else {
+    let Ok(permit) = LOOKUP_PERMITS.try_acquire() else {
         return Some(untested("the host is busy with other lookups"));
     };
     task::run_blocking(move || {
-        let _turn = turn;
+        let _permit = permit;
         let [found, _] = holders(
             &bridge,
             [request.from, Ipv4Addr::UNSPECIFIED].map(Into::into),
@@ -69,6 +70,7 @@ fn look_up(netns: &Netns, dns: Option<&Dns>, name: &str) -> Option<Resolved> {
             return Some(untested(&why));
         }
     };
+
     let (servers, search) = match &files {
         Some(files) => {
             let mut listed = resolv::addresses_in_hosts(&files.hosts, name);
@@ -95,6 +97,7 @@ fn look_up(netns: &Netns, dns: Option<&Dns>, name: &str) -> Option<Resolved> {
             (vec![server], vec![dns.domain().to_string()])
         }
     };
+
     let names = resolv::candidates(name, &search);
     let (server, answer) = run_in(netns, || search_for(&names, servers)).ok()??;
     Some(Resolved {
@@ -115,21 +118,25 @@ fn servers_in(resolv_conf: &str) -> Option<Vec<SocketAddr>> {
     }
     listed
         .iter()
-        .map(|it| it.interface.is_none().then(|| it.socket_address(0)))
+        .map(|server| server.interface.is_none().then(|| server.socket_address(0)))
         .collect()
 }
 
 /// Returns the first of this host's addresses that the namespace reaches on its link, or with this host as its gateway.
 fn reachable(netns: &Netns, ours: &[SocketAddr]) -> Option<SocketAddr> {
     let is_host = Netns::current().ok()?.identity() == netns.identity();
-    let of_host = Netlink::open().ok()?.all_addresses().ok()?;
+    let host_addresses = Netlink::open().ok()?.all_addresses().ok()?;
     let mut inside = run_in(netns, Netlink::open).ok()?.ok()?;
     ours.iter().copied().find(|server| {
         let IpAddr::V4(ip) = server.ip() else {
             return false;
         };
         inside.egress(RouteQuery::to(ip)).is_ok_and(|egress| {
-            let is_ours = |gateway| of_host.iter().any(|(_, it)| it.address() == gateway);
+            let is_ours = |gateway| {
+                host_addresses
+                    .iter()
+                    .any(|(_, cidr)| cidr.address() == gateway)
+            };
             egress.is_local == is_host && egress.gateway.is_none_or(is_ours)
         })
     })
@@ -137,29 +144,30 @@ fn reachable(netns: &Netns, ours: &[SocketAddr]) -> Option<SocketAddr> {
 
 /// Tries each name at the resolvers in turn. Without an address, it returns the first error, or else that no name exists.
 fn search_for(names: &[Hostname], mut servers: Vec<SocketAddr>) -> Option<(SocketAddr, Answer)> {
-    let end = clock::now() + TIME_MAX;
+    let deadline = clock::now() + TIME_MAX;
     let mut result = None;
     for name in names {
-        let mut of_name = None;
+        let mut name_result = None;
         for server in servers.clone() {
-            let answer = ask(server, name, end)
+            let answer = ask(server, name, deadline)
                 .unwrap_or_else(|error| Answer::Unreachable(error.to_string()));
             match answer {
                 Answer::Addresses(_) | Answer::Untested(_) => return Some((server, answer)),
                 Answer::NoSuchName => {
-                    of_name = Some((server, answer));
+                    name_result = Some((server, answer));
                     break;
                 }
                 // An error says more than the silence of an earlier resolver.
-                Answer::Failed => of_name = Some((server, answer)),
+                Answer::Failed => name_result = Some((server, answer)),
                 Answer::Timeout | Answer::Unreachable(_) => {
-                    servers.retain(|it| *it != server);
-                    of_name.get_or_insert((server, answer));
+                    servers.retain(|other| *other != server);
+                    name_result.get_or_insert((server, answer));
                 }
             }
         }
-        if matches!(result, None | Some((_, Answer::NoSuchName))) && of_name.is_some() {
-            result = of_name;
+
+        if matches!(result, None | Some((_, Answer::NoSuchName))) && name_result.is_some() {
+            result = name_result;
         }
     }
     result
@@ -176,7 +184,7 @@ pub(crate) fn addresses_from(server: SocketAddr, name: &str, time: Duration) -> 
     }
 }
 
-fn ask(server: SocketAddr, name: &Hostname, end: Instant) -> io::Result<Answer> {
+fn ask(server: SocketAddr, name: &Hostname, deadline: Instant) -> io::Result<Answer> {
     let any = if server.is_ipv4() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED)
     } else {
@@ -184,6 +192,7 @@ fn ask(server: SocketAddr, name: &Hostname, end: Instant) -> io::Result<Answer> 
     };
     let socket = UdpSocket::bind((any, 0))?;
     socket.connect(server)?;
+
     let lookup = Lookup::new(
         name,
         u16::from_be_bytes(random::bytes().unwrap_or_default()),
@@ -191,13 +200,14 @@ fn ask(server: SocketAddr, name: &Hostname, end: Instant) -> io::Result<Answer> 
     let mut response = [0; RESPONSE_BYTES_MAX];
     for _ in 0..ATTEMPTS {
         let due = clock::now() + ATTEMPT_TIME;
-        if due > end {
+        if due > deadline {
             return Ok(Answer::Untested("its resolvers take too long".to_owned()));
         }
+
         socket.send(lookup.message())?;
         while let Some(left) = due
             .checked_duration_since(clock::now())
-            .filter(|it| !it.is_zero())
+            .filter(|left| !left.is_zero())
         {
             socket.set_read_timeout(Some(left))?;
             let bytes = match socket.recv(&mut response) {
@@ -209,8 +219,8 @@ fn ask(server: SocketAddr, name: &Hostname, end: Instant) -> io::Result<Answer> 
                 received => received?,
             };
             return Ok(match lookup.addresses(&response[..bytes]) {
-                Ok(all) if all.is_empty() => Answer::NoSuchName,
-                Ok(all) => Answer::Addresses(all),
+                Ok(addresses) if addresses.is_empty() => Answer::NoSuchName,
+                Ok(addresses) => Answer::Addresses(addresses),
                 Err(LookupError::NoSuchName) => Answer::NoSuchName,
                 Err(LookupError::Failed | LookupError::Unavailable) => Answer::Failed,
                 Err(LookupError::Truncated) => {

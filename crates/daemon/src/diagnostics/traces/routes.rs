@@ -20,7 +20,7 @@ pub(super) fn next_hop(netlink: &mut Netlink, query: RouteQuery) -> Result<NextH
     } = netlink.egress(query)?;
     let link = netlink.link_by_index(out_index)?;
     Ok(NextHop {
-        interface: link.map(|it| printable(&it.name)).unwrap_or_default(),
+        interface: link.map(|link| printable(&link.name)).unwrap_or_default(),
         gateway,
         source,
     })
@@ -42,17 +42,20 @@ pub(crate) fn forwarding(bridge: &str, packet: Forward) -> Option<Forwarding> {
 fn forwarding_here(Forward { gateway, from, to }: Forward) -> Option<Forwarding> {
     let mut netlink = Netlink::open().ok()?;
     let own = netlink.all_addresses().ok()?;
-    let (index, _) = own.iter().find(|(_, it)| it.address() == gateway)?;
+    let (index, _) = own.iter().find(|(_, cidr)| cidr.address() == gateway)?;
+
     if netlink
         .egress(RouteQuery::to(to))
-        .is_ok_and(|it| it.is_local)
+        .is_ok_and(|egress| egress.is_local)
     {
         return Some(Forwarding::Local);
     }
+
     let arrival = netlink.link_by_index(*index).ok()??;
     if let Some(name) = linux::system::sysctl::forwarding_obstacle(&arrival.name) {
         return Some(Forwarding::Off(printable(&name)));
     }
+
     let query = RouteQuery {
         to,
         from: Some(from),

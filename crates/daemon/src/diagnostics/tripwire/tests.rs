@@ -121,7 +121,8 @@ fn towards(places: &[&str]) -> Tripwire {
         machine: Some(MACHINE),
         gets_floods: true,
     });
-    let (mark, us) = (*b"0123456789abcdef", MacAddr([2, 0, 0, 0, 0, 1]));
+    let mark = *b"0123456789abcdef";
+    let us = MacAddr([2, 0, 0, 0, 0, 1]);
     Tripwire::new(mark, us, &neighbours.collect::<Vec<_>>())
 }
 
@@ -132,7 +133,8 @@ fn watch(
     seed: u64,
     carry: impl Fn(Vec<u8>, &Chance) -> Vec<Vec<u8>>,
 ) -> (Vec<Verdict>, usize) {
-    let (mut tripwire, chance) = (towards(places), Chance(Cell::new(seed)));
+    let mut tripwire = towards(places);
+    let chance = Chance(Cell::new(seed));
     let mut steps = 0;
     while let Some(mut frames) = tripwire.next_frames(chance.below(256) as u8)
         && steps < STEPS_MAX

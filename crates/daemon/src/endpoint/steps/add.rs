@@ -23,9 +23,9 @@ use crate::endpoint::veth::Veths;
 use crate::host::{Host, HostError};
 
 /// How long a sandbox waits for an address before it gets a placeholder interface without one.
-const ANNOUNCED_AFTER: Duration = Duration::from_millis(300);
+const PLACEHOLDER_DELAY: Duration = Duration::from_millis(300);
 /// The delay before a failed attempt to create the placeholder is repeated.
-const ANNOUNCED_AGAIN: Duration = Duration::from_secs(2);
+const PLACEHOLDER_RETRY_DELAY: Duration = Duration::from_secs(2);
 const NO_IPV6: &str = "the container has no IPv6 address, because its sysctl disable_ipv6 is set or its MTU is below 1280";
 const NO_PORTS: &str = "Weft does not publish ports without --policy: they work only if the container also has a network such as podman";
 const NO_WAY_OUT: &str = "the container reaches only its subnet, because a rule does not undo --net none; to reach what its rules name, create it on a Weft network";
@@ -45,22 +45,29 @@ impl Steps {
                 None => std::future::pending().await,
             }
         };
-        let is_over = async {
+        let cancelled = async {
             tokio::select! {
                 () = unwanted.notified() => {}
                 () = ended => {}
             }
         };
+
         // A repeated request may fail, so it replaces the record only at its end.
         if request.record.is_some() && nth == 0 && self.records.get(id).await.is_none() {
             self.records.stage(id, request.record.as_ref()).await;
         }
+
         let owner = Owner::new(id.clone(), operation.ends_with_owner());
         let wanted = (request.addresses[nth], request.order(self.default_order()));
-        let mut granted = pin!(self.allocator.grant(&owner, wanted, request.wait, is_over));
-        let mut pause = ANNOUNCED_AFTER;
+        let mut granted = pin!(
+            self.allocator
+                .grant(&owner, wanted, request.wait, cancelled)
+        );
+
+        // If the address takes long, the sandbox gets a placeholder interface meanwhile.
+        let mut delay = PLACEHOLDER_DELAY;
         let answer = loop {
-            if let Ok(answer) = tokio::time::timeout(pause, &mut granted).await {
+            if let Ok(answer) = tokio::time::timeout(delay, &mut granted).await {
                 break answer;
             }
             let Some(sandbox) = operation.sandbox() else {
@@ -74,8 +81,9 @@ impl Steps {
                     tracing::warn!(%who, %error, "cannot create interface yet");
                 }
             }
-            pause = ANNOUNCED_AGAIN;
+            delay = PLACEHOLDER_RETRY_DELAY;
         };
+
         let performed = match answer {
             Ok(grant) => return Outcome::Granted(grant).into(),
             Err(AddressError::Cancelled) => Outcome::Cancelled.into(),
@@ -95,9 +103,10 @@ impl Steps {
         request: &Request,
         cidrs: &[Ipv4Cidr],
     ) -> Performed {
-        if let Some(refused) = self.other_prefix(operation, request, cidrs).await {
+        if let Some(refused) = self.check_prefix_lengths(operation, request, cidrs).await {
             return refused;
         }
+
         let (mut performed, placement) = if let Operation::Attach(sandbox, _) = operation {
             let attached = self.attach(id, sandbox, request, cidrs).await;
             (attached, Some(Placement::Interface))
@@ -118,11 +127,13 @@ impl Steps {
         if performed.error.is_some() {
             return performed;
         }
+
         let addresses: Vec<Ipv4Addr> = cidrs.iter().map(Ipv4Cidr::address).collect();
         for alias in &request.aliases {
             let warning = self.names.add_alias(&id.into(), alias, &addresses).await;
             performed.warnings.extend(warning);
         }
+
         if let Some(record) = &request.record {
             self.records.save(id, Some(record)).await;
         }
@@ -154,6 +165,7 @@ impl Steps {
             (None, Some(pid), true) => self.names.add_hostname(&owner, pid, &addresses).await,
             (None, _, _) => None,
         };
+
         let mut performed = self.plug(sandbox, request, cidrs).await;
         if performed.error.is_none() {
             performed.warnings.extend(warning);
@@ -176,18 +188,20 @@ impl Steps {
     ) -> Performed {
         // Only the endpoints of runtimes go without IPv4.
         let families = self.host.families.available();
-        let addresses = if request.record.is_some() {
+        let families = if request.record.is_some() {
             families
         } else {
             families.with_ipv4()
-        }
-        .addresses(allocated);
+        };
+        let addresses = families.addresses(allocated);
+
         let mut request = request.clone();
         let prepared = self
             .prepare(sandbox, &mut request, allocated, &addresses)
             .await;
-        let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
-        let (routing, of_routing) = match prepared {
+        let veths = self.veths.clone();
+        let sandbox = Arc::clone(sandbox);
+        let (routing, routing_warnings) = match prepared {
             Ok(prepared) => prepared,
             Err(error) => {
                 self.withdraw(&sandbox).await;
@@ -195,24 +209,33 @@ impl Steps {
                 return Performed::not_configured(error, &present);
             }
         };
+
         let attach = move || {
             let attached = veths.overlaps(&addresses).and_then(|mut warnings| {
                 let interface = veths.attach(&sandbox, &addresses, &request, routing)?;
                 if interface.given.len() < addresses.len() {
                     warnings.push(NO_IPV6.to_owned());
                 }
+
+                warnings.extend(routing_warnings);
                 let actual = interface.mtu_bytes;
-                let too_large = request.mtu_bytes.filter(|bytes| *bytes > actual);
-                warnings.extend(of_routing.into_iter().chain(too_large.map(|bytes| {
-                    format!("the MTU is {actual} instead of {bytes}: it cannot exceed that of the bridge")
-                })));
+                if let Some(bytes) = request.mtu_bytes
+                    && bytes > actual
+                {
+                    warnings.push(format!(
+                        "the MTU is {actual} instead of {bytes}: it cannot exceed that of the bridge"
+                    ));
+                }
+
                 Ok(Performed {
                     interface: Some(interface),
                     warnings,
                     ..Outcome::Configured.into()
                 })
             });
-            attached.unwrap_or_else(|it| Performed::not_configured(it, &veths.addresses(&sandbox)))
+            attached.unwrap_or_else(|error| {
+                Performed::not_configured(error, &veths.addresses(&sandbox))
+            })
         };
         self.in_turn(attach).await
     }
@@ -231,10 +254,12 @@ impl Steps {
             .record
             .clone()
             .or_else(|| Record::for_rules(&options, way_out));
+
         let (routing, mut warnings) = match &record {
             Some(record) => self.prepare_routing(record, allocated, addresses).await?,
             None => Default::default(),
         };
+
         if !request.confinement.ports.is_empty() && self.gate.for_containers().is_none() {
             warnings.push(NO_PORTS.to_owned());
         }
@@ -256,7 +281,7 @@ impl Steps {
                 is_new: is_bare,
                 confinement: request.confinement.clone(),
                 has_default_route: routing.has_default_route()
-                    && record.is_some_and(|it| it.gateway == Some(Gateway::Host)),
+                    && record.is_some_and(|record| record.gateway == Some(Gateway::Host)),
             };
             self.admit(candidate).await?;
         }
@@ -266,13 +291,12 @@ impl Steps {
     async fn expose(&self, cidrs: &[Ipv4Cidr], masquerade: bool) -> Performed {
         let cidrs = cidrs.to_vec();
         let expose = move |host: &mut Host| {
-            let mut all = cidrs.into_iter();
-            Ok(
-                match all.try_for_each(|it| host.expose(it.into(), masquerade)) {
-                    Ok(()) => Outcome::Configured.into(),
-                    Err(error) => Performed::not_configured(error, &host.exposed()),
-                },
-            )
+            for cidr in cidrs {
+                if let Err(error) = host.expose(cidr.into(), masquerade) {
+                    return Ok(Performed::not_configured(error, &host.exposed()));
+                }
+            }
+            Ok(Outcome::Configured.into())
         };
         let exposed = self.host.call(expose).await;
         exposed.unwrap_or_else(|error| Performed::not_configured(error, &[]))
@@ -281,7 +305,8 @@ impl Steps {
     /// Gives a sandbox that waits for an address an interface that is down. The program that waits in the container
     /// then knows that the request is in progress (docs/protocol/docker.md B).
     async fn announce(&self, sandbox: &Arc<OpenSandbox>) -> Result<Placeholder, HostError> {
-        let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
+        let veths = self.veths.clone();
+        let sandbox = Arc::clone(sandbox);
         self.in_turn(move || veths.announce(&sandbox)).await
     }
 
@@ -294,22 +319,27 @@ impl Steps {
 
     /// Returns a failure if a requested address is present with another prefix length. The allocator may not know of
     /// the address, or may be off.
-    async fn other_prefix(
+    async fn check_prefix_lengths(
         &self,
         operation: &Operation,
         request: &Request,
         cidrs: &[Ipv4Cidr],
     ) -> Option<Performed> {
-        let mut wanted = request.addresses.iter();
-        wanted.find(|wanted| matches!(wanted, Wanted::Exactly(_)))?;
+        let is_exact = |wanted: &Wanted| matches!(wanted, Wanted::Exactly(_));
+        if !request.addresses.iter().any(is_exact) {
+            return None;
+        }
+
         let present = if let Operation::Attach(sandbox, _) = operation {
-            let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
+            let veths = self.veths.clone();
+            let sandbox = Arc::clone(sandbox);
             self.in_turn(move || veths.addresses(&sandbox)).await
         } else if let Operation::Expose { .. } = operation {
             self.host.call(|host| Ok(host.exposed())).await.ok()?
         } else {
             return None;
         };
+
         let present: Vec<Ipv4Cidr> = present.into_iter().filter_map(Cidr::ipv4).collect();
         let all = || present.iter().chain(cidrs).copied();
         let error = cidrs

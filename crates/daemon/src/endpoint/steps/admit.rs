@@ -17,6 +17,7 @@ impl Steps {
         if !self.gate.is_used() {
             return Ok(());
         }
+
         self.table.catch_up().await;
         self.table.apply(TableEvent::Admitted {
             id: candidate.id.clone(),

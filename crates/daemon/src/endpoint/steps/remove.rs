@@ -22,9 +22,11 @@ impl Steps {
     ) -> Result<Vec<Ipv4Cidr>, AddressError> {
         let chosen = self.allocator.look_up(id, wanted).await?;
         let addresses = chosen.as_deref().map(widen);
-        let (veths, sandbox) = (self.veths.clone(), Arc::clone(sandbox));
+        let veths = self.veths.clone();
+        let sandbox = Arc::clone(sandbox);
         let detach = move || veths.detach(&sandbox, addresses);
         let detached = self.in_turn(detach).await;
+
         if detached.as_ref().is_err_and(HostError::is_link_gone) {
             // Without an interface nobody uses the addresses.
             self.release(id, &chosen.unwrap_or_default()).await;
@@ -55,9 +57,11 @@ impl Steps {
         id: &EndpointId,
     ) -> Result<Vec<Ipv4Cidr>, AddressError> {
         let holding = self.allocator.holding(id).await?;
-        let mut cidrs = holding.map(|it| it.cidrs).unwrap_or_default();
-        let (veths, own) = (self.veths.clone(), id.clone());
-        let removed = self.in_turn(move || veths.delete(&own)).await?;
+        let mut cidrs = holding.map(|holding| holding.cidrs).unwrap_or_default();
+        let veths = self.veths.clone();
+        let owner = id.clone();
+        let removed = self.in_turn(move || veths.delete(&owner)).await?;
+
         // Without an interface and an allocator, nothing else knows the addresses of these names.
         self.names.remove_all(id).await;
         self.table.apply(TableEvent::ReleasedAll(id.clone()));
@@ -66,10 +70,12 @@ impl Steps {
                 cidrs.push(cidr);
             }
         }
+
         let addresses = Vec::from_iter(cidrs.iter().map(Ipv4Cidr::address));
         let prefix = self.host.families.configured.prefix();
         self.in_turn(move || forget_connections(&addresses, prefix))
             .await;
+
         // The record goes with the last address: without it, nothing would release the others after a crash.
         if cidrs.len() == 1 {
             self.records.stage(id, None).await;
@@ -79,7 +85,7 @@ impl Steps {
         Ok(cidrs)
     }
 
-    /// Has the allocator release one address, or all. The interface and its names stay, as in Weave Net.
+    /// Releases one address, or all, in the allocator. The interface and its names stay, as in Weave Net.
     pub(super) async fn forget(
         &self,
         id: &EndpointId,
@@ -93,7 +99,9 @@ impl Steps {
             self.allocator.ask(Delete { ident }).await?;
             self.table.apply(TableEvent::ReleasedAll(id.clone()));
         }
-        let (veths, id) = (self.veths.clone(), id.clone());
+
+        let veths = self.veths.clone();
+        let id = id.clone();
         self.in_turn(move || veths.release(&id, address)).await;
         Ok(())
     }
@@ -105,6 +113,7 @@ impl Steps {
         }
         self.table.release(id, cidrs.iter().map(Ipv4Cidr::address));
         self.allocator.free(id, cidrs).await;
+
         if id.managed().is_some() && matches!(self.allocator.holding(id).await, Ok(None)) {
             self.records.save(id, None).await;
         }

@@ -146,7 +146,10 @@ async fn however_many_wait_for_an_address_who_wants_the_holder_to_leave_is_heard
     let workers = workers(false);
     let mut all = Vec::from_iter((0..100).map(|_| Box::pin(join(&workers, "web", "net:default"))));
     // The first poll queues a request. One that came after the release would wait for ever.
-    assert!(all.iter_mut().all(|it| it.now_or_never().is_none()));
+    assert!(
+        all.iter_mut()
+            .all(|request| request.now_or_never().is_none())
+    );
     tokio::time::sleep(Duration::from_millis(20)).await;
     let left = run(&workers, "web", Operation::Release(None));
     let left = tokio::time::timeout(Duration::from_secs(10), left).await;
@@ -164,11 +167,11 @@ async fn who_would_not_wait_so_long_is_told_though_others_keep_coming() {
     let (_first, _) = begin(join(&workers, "web", "net:default"));
     let mut hurried = request("net:default");
     hurried.wait = WaitPolicy::Short;
-    let (_second, mut told) = begin(run(&workers, "web", claim(hurried)));
+    let (_second, mut reply) = begin(run(&workers, "web", claim(hurried)));
     let answer = loop {
         let _another = begin(join(&workers, "web", "net:default"));
         let next = Duration::from_millis(50);
-        if let Ok(answer) = tokio::time::timeout(next, &mut told).await {
+        if let Ok(answer) = tokio::time::timeout(next, &mut reply).await {
             break answer.expect("the request ends");
         }
     };
@@ -208,8 +211,8 @@ async fn live_names(workers: &Workers) -> Vec<String> {
         .expect("it runs");
     let entries = snapshot.names().expect("DNS is on").entries().into_iter();
     entries
-        .filter(|it| it.tombstone == 0)
-        .map(|it| it.hostname.to_string())
+        .filter(|entry| entry.tombstone == 0)
+        .map(|entry| entry.hostname.to_string())
         .collect()
 }
 

@@ -24,17 +24,19 @@ pub(super) fn parse(app: &Api, body: &AddRequest) -> Result<Request, Refusal> {
     if let Some(dns) = &app.dns {
         aliases.extend(body.names.iter().map(|name| qualified(name, dns.domain())));
     }
-    if let Some(mistake) = mistake(app, body, aliases.len()) {
-        return Err(Refusal::bad(mistake));
+    if let Some(error) = validation_error(app, body, aliases.len()) {
+        return Err(Refusal::bad(error));
     }
     for route in &body.routes {
         parse_route(route).map_err(Refusal::bad)?;
     }
+
     let gateway = match body.gateway.as_deref() {
         None => None,
         Some(HOST_GATEWAY) => Some(Gateway::Host),
         Some(text) => Some(Gateway::Address(parse_gateway(text).map_err(Refusal::bad)?)),
     };
+
     Ok(Request {
         mac: body.mac.as_deref().map(parse_mac).transpose()?,
         multicast_route: body.multicast,
@@ -58,13 +60,13 @@ pub(super) fn parse(app: &Api, body: &AddRequest) -> Result<Request, Refusal> {
 
 /// Returns the options of network policy: the container's own, and those that it has from its network.
 fn policy_keys(body: &AddRequest) -> Result<Keys, String> {
-    let all = body.policy.clone().into_iter();
-    let (mut keys, own): (Keys, Keys) = all.partition(|(key, _)| is_network_key(key));
+    let options = body.policy.clone().into_iter();
+    let (mut keys, own): (Keys, Keys) = options.partition(|(key, _)| is_network_key(key));
     keys.extend(select_keys(own, false)?);
     Ok(keys)
 }
 
-fn mistake(app: &Api, body: &AddRequest, aliases: usize) -> Option<String> {
+fn validation_error(app: &Api, body: &AddRequest, aliases: usize) -> Option<String> {
     let has_interface = body.netns.is_some() && !body.addresses_only;
     let needs_interface = body.mtu_bytes.is_some()
         || !body.routes.is_empty()
@@ -97,8 +99,8 @@ fn mistake(app: &Api, body: &AddRequest, aliases: usize) -> Option<String> {
 }
 
 fn is_printable(pod: &Pod) -> bool {
-    let mut all = [&pod.namespace, &pod.name].into_iter().chain(&pod.uid);
-    all.all(|text| {
+    let mut texts = [&pod.namespace, &pod.name].into_iter().chain(&pod.uid);
+    texts.all(|text| {
         (1..=POD_TEXT_BYTES_MAX).contains(&text.len())
             && text.bytes().all(|byte| byte.is_ascii_graphic())
     })

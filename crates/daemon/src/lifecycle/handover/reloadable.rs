@@ -82,6 +82,7 @@ pub(super) fn restart_only(config: &Config) -> Vec<(String, String)> {
     {
         reloadable!(mesh_socket, socket, is_managed, multicast);
     }
+
     let all = [
         of_mesh(mesh),
         of_host(host),

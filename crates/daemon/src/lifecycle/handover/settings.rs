@@ -72,16 +72,16 @@ impl RestartOnlySettings {
         offer: Option<PathOffer>,
         lock: &'d Lock,
         served: &'d [Socket],
-        parcel: &mut FdMessage<'d>,
+        message: &mut FdMessage<'d>,
     ) {
-        parcel
+        message
             .record
             .put(&(self.format, RELEASE.to_owned()))
             .put(&self.fixed)
             .put(&(name, Vec::from_iter(offer.as_ref().map(PathOffer::word))))
             .put(&self.peers);
-        parcel.push_fd(lock);
-        inherited::save_state(served, parcel);
+        message.push_fd(lock);
+        inherited::save_state(served, message);
     }
 
     /// Reads the header of the first handover message and compares it with these settings. The error names every one that differs.
@@ -91,6 +91,7 @@ impl RestartOnlySettings {
             FORMATS_READ.contains(&format),
             "weft {RELEASE} cannot take over from weft {release} (format {format}): upgrade one release at a time, or restart"
         );
+
         let (theirs, opening) = read(contents).context(UNREADABLE)?;
         let differs = |(flag, ours): &&(String, String)| {
             let is_other = |value: &String| {
@@ -102,8 +103,9 @@ impl RestartOnlySettings {
             };
             theirs
                 .iter()
-                .any(|(of, value)| of == flag && is_other(value))
+                .any(|(their_flag, value)| their_flag == flag && is_other(value))
         };
+
         let mut changed: Vec<&str> = self
             .fixed
             .iter()
@@ -147,8 +149,8 @@ fn read(contents: &mut FdMessageReader<'_>) -> Option<(Vec<(String, String)>, Op
         offer,
         passphrase: fixed
             .iter()
-            .find(|it| it.0 == PASSWORD)
-            .map(|it| it.1.clone()),
+            .find(|(flag, _)| flag == PASSWORD)
+            .map(|(_, id)| id.clone()),
         peers: contents.record.take()?,
         lock: contents.pop_fd()?,
     };

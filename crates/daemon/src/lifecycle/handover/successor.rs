@@ -18,9 +18,9 @@ use crate::lifecycle::supervise;
 /// The environment variable that marks a successor.
 const VARIABLE: &str = "WEFT_SUCCESSOR";
 /// The maximum number of bytes that are read from the successor's log.
-const WORDS_BYTES_MAX: u64 = 16 << 20;
+const LOG_BYTES_MAX: u64 = 16 << 20;
 /// How long to wait for the error message of a successor that has closed the channel.
-const LAST_WORDS_MAX: Duration = Duration::from_secs(2);
+const ERROR_MESSAGE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns whether this process is the successor in a handover.
 pub(crate) fn is_successor() -> bool {
@@ -31,28 +31,30 @@ pub(crate) fn is_successor() -> bool {
 pub(super) struct Successor {
     process: Child,
     channel: UnixStream,
-    last_words: Option<Receiver<String>>,
+    error_message: Option<Receiver<String>>,
 }
 
 impl Successor {
     /// Runs `program` with this daemon's arguments. `input` supplies the passphrase, if there is one.
     pub(super) fn start(program: &Path, input: Option<PipeReader>) -> anyhow::Result<Self> {
-        let ((near, far), (words, errors)) = (UnixStream::pair()?, io::pipe()?);
-        let (tell, last_words) = channel();
-        let listener = std::thread::Builder::new().name("successor's log".to_owned());
-        listener.spawn(move || tell.send(pass_on(words)))?;
+        let (our_end, their_end) = UnixStream::pair()?;
+        let (log_reader, log_writer) = io::pipe()?;
+        let (sender, error_message) = channel();
+        let log_thread = std::thread::Builder::new().name("successor's log".to_owned());
+        log_thread.spawn(move || sender.send(forward_log(log_reader)))?;
+
         let process = Command::new(program)
             .args(std::env::args_os().skip(1))
             .env(VARIABLE, "1")
             .stdin(input.map_or_else(Stdio::null, Stdio::from))
-            .stdout(OwnedFd::from(far))
-            .stderr(errors)
+            .stdout(OwnedFd::from(their_end))
+            .stderr(log_writer)
             .spawn()
             .with_context(|| format!("starting {}", program.display()))?;
         Ok(Self {
             process,
-            channel: near,
-            last_words: Some(last_words),
+            channel: our_end,
+            error_message: Some(error_message),
         })
     }
 
@@ -60,38 +62,41 @@ impl Successor {
         self.process.id()
     }
 
-    pub(super) fn send(&self, parcel: &FdMessage<'_>) -> io::Result<()> {
-        parcel.send(&self.channel)
+    pub(super) fn send(&self, message: &FdMessage<'_>) -> io::Result<()> {
+        message.send(&self.channel)
     }
 
     /// Sends a handover message, and waits until the successor asks for the next.
     pub(super) async fn exchange(
         &mut self,
-        parcel: &FdMessage<'_>,
-        patience: Duration,
+        message: &FdMessage<'_>,
+        timeout: Duration,
     ) -> anyhow::Result<ReceivedFdMessage> {
         let channel = self.channel.try_clone()?;
-        channel.set_read_timeout(Some(patience))?;
-        channel.set_write_timeout(Some(patience))?;
-        let heard = match self.send(parcel) {
+        channel.set_read_timeout(Some(timeout))?;
+        channel.set_write_timeout(Some(timeout))?;
+
+        let received = match self.send(message) {
             Ok(()) => task::run_blocking(move || ReceivedFdMessage::receive(&channel)).await,
             Err(error) => Err(error),
         };
-        match heard {
+        match received {
             Ok(reply) => Ok(reply),
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Err(anyhow!(
                 "the new daemon was not ready within {} s",
-                patience.as_secs()
+                timeout.as_secs()
             )),
             Err(_) => Err(self.failure().await),
         }
     }
 
     async fn failure(&mut self) -> anyhow::Error {
-        let last_words = self.last_words.take();
-        let words = task::run_blocking(move || last_words?.recv_timeout(LAST_WORDS_MAX).ok()).await;
-        match words.filter(|words| !words.is_empty()) {
-            Some(words) => anyhow!(words),
+        let error_message = self.error_message.take();
+        let message =
+            task::run_blocking(move || error_message?.recv_timeout(ERROR_MESSAGE_TIMEOUT).ok())
+                .await;
+        match message.filter(|message| !message.is_empty()) {
+            Some(message) => anyhow!(message),
             None => anyhow!(
                 "the new daemon exited without an error message ({})",
                 self.end()
@@ -114,9 +119,9 @@ impl Drop for Successor {
 }
 
 /// Copies the successor's log to ours until EOF. Returns its error message: the last lines that are not ordinary log lines.
-fn pass_on(words: PipeReader) -> String {
+fn forward_log(log: PipeReader) -> String {
     let mut last = Vec::new();
-    for line in BufReader::new(words.take(WORDS_BYTES_MAX))
+    for line in BufReader::new(log.take(LOG_BYTES_MAX))
         .lines()
         .map_while(Result::ok)
     {

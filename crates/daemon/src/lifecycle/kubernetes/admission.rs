@@ -23,9 +23,9 @@ use crate::runtime::kubernetes::{
 };
 
 /// How long a start waits for the API server: while pods need the daemon, and after a boot, when kube-proxy starts too.
-const PATIENCE_WITH_PODS: Duration = Duration::from_secs(1);
-const PATIENCE_AFTER_BOOT: Duration = Duration::from_secs(20);
-/// The interval between two looks at the annotation [`DISCARD_RING`].
+const TIMEOUT_WITH_PODS: Duration = Duration::from_secs(1);
+const TIMEOUT_AFTER_BOOT: Duration = Duration::from_secs(20);
+/// The interval between checks of the annotation [`DISCARD_RING`].
 const DISCARD_POLL_PERIOD: Duration = Duration::from_secs(2);
 
 /// What the API server has said of the cluster.
@@ -48,13 +48,15 @@ pub(super) async fn consult(
     store: &Store,
 ) -> anyhow::Result<Option<Cluster>> {
     let knows_peers = !options.follows_nodes || store.get::<Vec<String>>(DIRECT_PEERS)?.is_some();
-    let patience = match linux::network::bridge::existing_mac(&config.host.bridge)? {
-        Some(_) => PATIENCE_WITH_PODS,
-        None => PATIENCE_AFTER_BOOT,
+    let timeout = match linux::network::bridge::existing_mac(&config.host.bridge)? {
+        Some(_) => TIMEOUT_WITH_PODS,
+        None => TIMEOUT_AFTER_BOOT,
     };
     let can_start = knows_peers && store.get(DISCARDS_RING)? != Some(true);
-    let mut deadline = can_start.then(|| clock::now() + patience);
-    let (client, mut backoff) = (Client::new(options), Backoff::default());
+    let mut deadline = can_start.then(|| clock::now() + timeout);
+
+    let client = Client::new(options);
+    let mut backoff = Backoff::default();
     while let Some(verdict) = until(deadline, check(&client, config, options, store)).await {
         let waited = match verdict {
             Ok(Verdict::Start(cluster)) => return Ok(Some(cluster)),
@@ -74,6 +76,7 @@ pub(super) async fn consult(
             }
             Err(error) => Err(error),
         };
+
         let pause = match waited {
             Ok(pause) => pause,
             Err(error) => {
@@ -87,6 +90,7 @@ pub(super) async fn consult(
             break;
         }
     }
+
     tracing::warn!(
         "Kubernetes cannot be consulted, so the daemon starts with the peers that it remembers"
     );
@@ -124,11 +128,13 @@ async fn check(
     if own.discards_ring {
         return Ok(Verdict::Discard(own));
     }
+
     let registry = Registry::parse(client.call(&registry::get()).await);
     let has_ring = registry.as_ref().is_ok_and(|registry| {
         let mut rings = registry.rings().into_iter();
         rings.any(|(node, has_ring)| has_ring && node != options.node)
     });
+
     let name = store
         .get::<String>(PEER_NAME)?
         .and_then(|name| name.parse::<PeerName>().ok());
@@ -138,6 +144,7 @@ async fn check(
         Some(peer) => registry?.has_removed(&Member { peer, node }, is_same_node),
         None => false,
     };
+
     let is_new = store.rows(ipam::rows::PREFIX)?.is_empty();
     // A node may still join a cluster that lives with a partial overlap.
     if is_new && !has_ring {
@@ -148,6 +155,7 @@ async fn check(
             bail!(Condition::new(Kind::RangeOverlapsServices, overlap));
         }
     }
+
     if options.follows_nodes && (is_removed || is_new) {
         let nodes = kubernetes::list::<Object>(client).await?;
         store.put(
@@ -155,12 +163,14 @@ async fn check(
             &kubernetes::targets(&nodes, &options.node, config.mesh.port),
         )?;
     }
+
     if is_removed {
         tracing::warn!(
             "Peer not in list; removing persisted data: this node was deleted, and its addresses were reclaimed"
         );
         forget_addresses(&config.host.bridge, store)?;
     }
+
     if store.get(DISCARDS_RING)? == Some(true) {
         store.put(DISCARDS_RING, &false)?;
     }
@@ -181,6 +191,7 @@ async fn discard_ring(
         store.put(DISCARDS_RING, &true)?;
         forget_addresses(&config.host.bridge, store)?;
     }
+
     Settings::of(config).forget_range();
     if own.network != Some(Network::RingDiscarded) {
         let request =
@@ -197,6 +208,7 @@ fn forget_addresses(bridge: &str, store: &Store) -> anyhow::Result<()> {
             linux::network::expose::hide(bridge, cidr)?;
         }
     }
+
     let mut batch = store.batch();
     batch.remove(EXPOSED);
     for prefix in [ipam::rows::PREFIX, ipam::rows::RESTING_PREFIX] {

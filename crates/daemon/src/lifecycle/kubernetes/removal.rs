@@ -23,10 +23,10 @@ use crate::lifecycle::reset;
 use crate::runtime::kubernetes::{self, Client, PodState, random};
 
 /// How long a start waits to learn of the annotation. A daemon that starts without the answer learns of it later.
-const PATIENCE: Duration = Duration::from_secs(1);
+const ANNOTATION_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a daemon that has given way may take to show that it stands by.
 const STANDBY_DELAY: Duration = Duration::from_secs(10);
-/// The interval between two looks at the annotation and at the remaining pods.
+/// The interval between checks of the annotation and of the remaining pods.
 const POLL_PERIOD: Duration = Duration::from_secs(2);
 /// For how many of those intervals another pod may have files on the node without running a daemon.
 const ABANDONED_POLLS: usize = 2;
@@ -34,7 +34,7 @@ const ABANDONED_POLLS: usize = 2;
 /// Where runtimes keep the network namespace of each pod until they have stopped it.
 const NAMESPACES_DIR: &str = "/run/netns";
 /// How long the runtime may take to stop the pods that have left the API.
-const SANDBOX_PATIENCE: Duration = Duration::from_secs(60);
+const SANDBOX_TIMEOUT: Duration = Duration::from_secs(60);
 const SANDBOX_POLL_PERIOD: Duration = Duration::from_millis(250);
 
 /// Weft's CNI files on the node. The methods block.
@@ -81,17 +81,18 @@ impl<F: CniFiles> Removal<F> {
             let is_begun =
                 std::env::var_os(REMOVAL_VARIABLE).is_some() || !self.cni.disconnected().is_empty();
             if !must_know && !self.is_final && !is_begun {
-                let own = timeout(PATIENCE, self.own_node(&client)).await;
+                let own = timeout(ANNOTATION_TIMEOUT, self.own_node(&client)).await;
                 if !own.is_ok_and(|own| own.is_ok_and(|own| own.asks_for_removal)) {
                     return Ok(());
                 }
             }
+
             let mut terminate = signal(SignalKind::terminate())?;
-            let goes_on = tokio::select! {
+            let may_continue = tokio::select! {
                 result = self.run(&client) => result.map(|()| true),
                 _ = terminate.recv() => Ok(false),
             };
-            if !goes_on? {
+            if !may_continue? {
                 std::process::exit(0);
             }
             Ok(())
@@ -110,6 +111,7 @@ impl<F: CniFiles> Removal<F> {
             PodState::end_wait();
             return Ok(());
         }
+
         log::init("info")?;
         tracing::info!("removing Weft from this node");
         let (lock, was_running) = ask_to_give_way(&self.state_dir, &self.run_dir).await?;
@@ -117,8 +119,10 @@ impl<F: CniFiles> Removal<F> {
             directories: [&self.state_dir, &self.run_dir],
             lock: Some(lock),
         };
+
         let release_at = clock::now() + STANDBY_DELAY * u32::from(was_running);
         retry("cannot remove Weft", async || self.clean(client).await).await;
+
         let mut reported = None;
         loop {
             if clock::now() >= release_at && !has_standby(&self.run_dir) {
@@ -140,6 +144,7 @@ impl<F: CniFiles> Removal<F> {
                 return Err(restart(None));
             }
         }
+
         tracing::info!("the annotation {REMOVE} is gone, so this node joins again");
         guard.release();
         PodState::Starting.write()?;
@@ -195,7 +200,8 @@ impl<F: CniFiles> Removal<F> {
     async fn clean(&self, client: &Client) -> anyhow::Result<()> {
         let pods = self.pods(client).await?;
         let links = Netlink::open()?.links()?;
-        let ports = links.iter().filter(|it| it.label.is_some()).count();
+        let ports = links.iter().filter(|link| link.label.is_some()).count();
+
         let earlier = self.cni.disconnected();
         let mut uids = removal::disconnected(&pods, ports, &earlier);
         // A pod whose sandbox is being replaced has no port, but needs a configuration to be stopped.
@@ -206,8 +212,10 @@ impl<F: CniFiles> Removal<F> {
         // A pod without a grace period leaves the API before the runtime has stopped it.
         let has_pods = ports > 0 || is_only_network;
         uids.extend(sandboxes().filter(|path| has_pods || earlier.contains(path)));
+
         self.cni.set_disconnected(&uids)?;
         self.cni.uninstall()?;
+
         let kept = [LOCK_NAME, STANDBY_FILE];
         let failures = reset::reset_locked(&self.state_dir, &self.run_dir, &kept);
         ensure!(failures.is_empty(), "{}", failures.join("; "));
@@ -241,9 +249,11 @@ impl<F: CniFiles> Removal<F> {
             }
         }
         let (network, message) = state;
+
         if reported.is_none() {
             self.give_up_ring(client).await?;
         }
+
         // With the variable, the pod that follows this one may already have set the condition.
         let is_superseded = async || {
             let own = self.own_node(client).await?;
@@ -275,6 +285,7 @@ impl<F: CniFiles> Removal<F> {
                 return Ok(());
             }
             match client.call(&registry.put()).await {
+                // Another node has changed the registry meanwhile.
                 Err(failure) if failure.code() == Some(409) => {
                     sleep(Backoff::default().next(None, random())).await;
                 }
@@ -296,7 +307,7 @@ fn sandboxes() -> impl Iterator<Item = String> {
 
 /// Waits until the runtime has stopped the `recorded` sandboxes, for which it needs a configuration.
 async fn wait_for_sandboxes(recorded: &BTreeSet<String>) {
-    let deadline = clock::now() + SANDBOX_PATIENCE;
+    let deadline = clock::now() + SANDBOX_TIMEOUT;
     while let Some(namespace) = sandboxes().find(|path| recorded.contains(path)) {
         if clock::now() >= deadline {
             log::warn_line(&format!(
@@ -333,12 +344,14 @@ impl Drop for Guard<'_> {
 
 /// Repeats `step` until it succeeds, and shows its error in the log and to the readiness probe.
 async fn retry<T>(context: &str, mut step: impl AsyncFnMut() -> anyhow::Result<T>) -> T {
-    let (mut backoff, mut shown) = (Backoff::default(), String::new());
+    let mut backoff = Backoff::default();
+    let mut shown = String::new();
     loop {
         let error = match step().await {
             Ok(value) => return value,
             Err(error) => error,
         };
+
         let why = format!("{context}: {}", kubernetes::explain(&error));
         if why != shown {
             log::warn_line(&why);

@@ -17,7 +17,7 @@ use tokio::sync::{mpsc, watch};
 use wire::{LinkId, PeerName};
 
 use super::configure::add_services;
-use super::guards::{FastdpGuard, LeftoverGuard, StoreGuard};
+use super::guards::{FastdpGuard, StoreGuard};
 use super::listeners::{HttpListeners, Listeners};
 use super::origin::{Opened, Origin, Taken};
 use super::peers;
@@ -78,6 +78,7 @@ pub(super) async fn acquire<O: Origin>(
     let leftovers = O::guard_leftovers(config)?;
     let dns_sockets = dns::Sockets::of(config.dns.as_ref())?;
     runtimes.bind(config).await?;
+
     let Opened {
         lock,
         store,
@@ -86,7 +87,10 @@ pub(super) async fn acquire<O: Origin>(
     } = origin.open_state(config)?;
     add_services(&mut node_config, config, &store)?;
     let taken = O::take_host(prepared, config, node_config, &store, &lock)?;
-    leftovers.into_iter().for_each(LeftoverGuard::disarm);
+    if let Some(guard) = leftovers {
+        guard.disarm();
+    }
+
     Ok(Resources {
         lock,
         store,
@@ -116,13 +120,17 @@ pub(super) async fn run(
     let _store = StoreGuard(Arc::clone(&store));
     let plane = Arc::clone(&taken.plane.plane);
     let _fastdp = FastdpGuard(Arc::clone(&plane));
-    let (node, resumed) = (taken.node, taken.resumed);
+    let node = taken.node;
+    let resumed = taken.resumed;
     let host = HostHandle::start(taken.host, tasks)?;
+
     let links = open_links(config, resumed.links, tasks)?;
     let link_events = links.0.events();
     runtimes.policy = ContainerPolicy::new(config, &store)?;
     runtimes.flows = Flows::new(config, handover::is_successor());
-    let (policy, flows) = (runtimes.policy.clone(), runtimes.flows.clone());
+    let policy = runtimes.policy.clone();
+    let flows = runtimes.flows.clone();
+
     let name = node.name();
     let (dns, names) = start_dns(config, dns_sockets, (name, resumed.names), &runtimes, tasks)?;
     let (driver, handle) = Driver::new(
@@ -133,12 +141,14 @@ pub(super) async fn run(
         Arc::clone(&store),
     );
     let _driver = tasks.unpausable().keep("driver", driver.run());
+
     let (known_peers, peers_now) = watch::channel(BTreeSet::new());
     let _accept = links::accept(listeners.mesh, link_events, peers_now, tasks);
     let _resolver = peers::connect(taken.peers, &config.mesh, &handle, &store, tasks).await?;
     let _addresses = crate::cluster::own_addresses::follow(config, handle.clone(), tasks);
     let firewall = runtimes.for_firewall();
     host::follow(host.clone(), handle.clone(), firewall, known_peers, tasks);
+
     let core = Core {
         name,
         driver: handle,
@@ -152,10 +162,12 @@ pub(super) async fn run(
         signals,
         kubernetes: runtimes.kubernetes.clone(),
     };
+
     let (api, _front_ends) = core.serve(config, listeners.http, runtimes, tasks).await?;
     let _diagnostics = start_diagnostics(&api, config, tasks);
     let _former_neighbours = watch_former_neighbours(&api, config, &store, tasks);
     host::watch(host, Arc::clone(&plane), tasks)?;
+
     let state = HandoverState {
         settings,
         name,
@@ -185,8 +197,13 @@ fn start_dns(
         screen: policy.as_ref().map(|policy| policy.for_dns()),
         observer: flows.clone().map(|flows| flows as _),
     };
-    let copy = (policy.is_some() || flows.is_some()).then(|| known.clone());
-    let (options, copy) = (config.dns.clone(), copy.unwrap_or_default());
+
+    let initial_names = if policy.is_some() || flows.is_some() {
+        known.clone()
+    } else {
+        Vec::new()
+    };
+    let options = config.dns.clone();
     let known = handover::is_successor().then_some(known);
     let initial = dns::Initial {
         us,
@@ -195,11 +212,12 @@ fn start_dns(
         has_projects: !config.compose.is_empty(),
     };
     let (dns, mut names) = dns::start(options, sockets, initial, &config.host, tasks)?;
+
     if let Some(policy) = policy {
-        names = policy.follow_names(&copy, names);
+        names = policy.follow_names(&initial_names, names);
     }
     if let Some(flows) = flows {
-        names = flows.follow_names(&copy, names);
+        names = flows.follow_names(&initial_names, names);
     }
     Ok((dns, names))
 }
@@ -219,8 +237,13 @@ fn watch_former_neighbours(
 
 /// Starts the tasks that answer and ask other peers.
 fn start_diagnostics(api: &Api, config: &Config, tasks: &Tasks) -> [Task; 6] {
-    let (peers, range) = (|| Arc::clone(&api.peers), config.ipam.as_ref());
-    let profiles = comparison::watch(peers(), api.endpoints.clone(), range.map(|it| it.universe));
+    let peers = || Arc::clone(&api.peers);
+    let ipam = config.ipam.as_ref();
+    let profiles = comparison::watch(
+        peers(),
+        api.endpoints.clone(),
+        ipam.map(|ipam| ipam.universe),
+    );
 
     let is_successor = handover::is_successor();
     let tells_all = is_successor && !config.shared_labels.is_empty();
@@ -297,12 +320,14 @@ impl Core {
             Arc::clone(&store),
             tasks,
         );
+
         let keeps_extern_names =
             handover::is_successor() || !is_stopped_by_user(&config.host.state_dir);
         let restored = endpoints
             .restore(gc, &store, keeps_extern_names, tasks)
             .await;
         record_start(config, &store, tasks)?;
+
         let (passphrase_remarks, follower) =
             follow_passphrases(config, &driver, &plane, &store, tasks);
         let profiles = Profiles::new(config, mtu_bytes);
@@ -321,6 +346,7 @@ impl Core {
             underlay: std::sync::Mutex::default(),
             ledger: std::sync::Mutex::default(),
         });
+
         let local = (&endpoints, runtimes.flows.clone());
         let api = Arc::new(Api {
             peers: Responder::new(name, &driver, &status, local, config, tasks),
@@ -338,10 +364,13 @@ impl Core {
             passphrase_files: config.passphrase_files.clone(),
             settings: config.settings(),
         });
+
         let mut kept = listeners.serve(&api, &runtimes.routes(), &config.http, tasks);
         let context = runtime_context(name, &api, config, tasks);
         kept.extend(runtimes.start(&context).await?);
-        api.dns.iter().for_each(Dns::mark_started);
+        if let Some(dns) = &api.dns {
+            dns.mark_started();
+        }
         let host_resolver = host_resolver::start(&api, config, tasks);
         kept.extend(restored.into_iter().chain(follower).chain([host_resolver]));
         Ok((api, kept))
@@ -372,24 +401,29 @@ fn follow_passphrases(
     store: &Arc<Store>,
     tasks: &Tasks,
 ) -> (watch::Receiver<Vec<String>>, Option<Task>) {
-    let (primary, secondary) = (config.mesh.password.clone(), config.mesh.secondary.clone());
+    let primary = config.mesh.password.clone();
+    let secondary = config.mesh.secondary.clone();
     let (remarks, receiver) =
         watch::channel(passphrase::remarks(primary.as_ref(), secondary.as_ref()));
     let read = config
         .kubernetes
         .as_ref()
-        .and_then(|it| it.passphrases.clone());
-    let follower = read.zip(primary).map(|(read, primary)| Follower {
+        .and_then(|options| options.passphrases.clone());
+    let (Some(read), Some(primary)) = (read, primary) else {
+        return (receiver, None);
+    };
+
+    let follower = Follower {
         read,
         current: (primary, secondary),
         remarks,
         driver: driver.clone(),
         plane: Arc::clone(plane),
         store: Arc::clone(store),
-    });
+    };
     (
         receiver,
-        follower.map(|it| tasks.keep("passphrase files", it.run())),
+        Some(tasks.keep("passphrase files", follower.run())),
     )
 }
 
@@ -428,6 +462,7 @@ impl Stop {
             presence::announce_departure(peers, AbsenceCause::Stopped).await;
             return Ok(());
         };
+
         let next = tokio::select! {
             stopped = stopped => stopped.map(|()| Next::Exit)?,
             () = kubernetes.asked_to_give_way() => Next::StandBy,
@@ -437,6 +472,7 @@ impl Stop {
             presence::announce_departure(peers, AbsenceCause::Removed).await;
             return Ok(());
         }
+
         if next == Next::Exit {
             kubernetes.mark_replacement();
         }
@@ -462,14 +498,19 @@ async fn run_until_stopped(
     let listener = HandoverListener::open(run_dir).await?;
     inherited::close_unused();
     mark_launch(run_dir).context("recording the launch")?;
+
     let _conditions = tasks.spawn("health conditions", Arc::clone(&api.status).watch());
     api.status.set_started();
     notify("READY=1");
-    client.into_iter().for_each(|client| client.answer(Ok(())));
+    if let Some(client) = client {
+        client.answer(Ok(()));
+    }
+
     tokio::select! {
         stopped = stop.wait(&api.peers, state, tasks) => stopped?,
         error = listener.serve(state) => return Err(error),
     }
+
     notify("STOPPING=1");
     forget_launch(run_dir);
     Ok(())

@@ -21,8 +21,8 @@ pub(super) fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     tracing::info!(%name, nickname = mesh.nickname, "our name");
     let mut config = MeshConfig::new(name, mesh.nickname.clone());
     config.password = mesh.password.clone().map(Credentials::stretch);
-    config.secondary = mesh.secondary.clone().map(|it| SecondaryPassphrase {
-        credentials: Credentials::stretch(it),
+    config.secondary = mesh.secondary.clone().map(|password| SecondaryPassphrase {
+        credentials: Credentials::stretch(password),
         is_swapped: false,
     });
     config.port = mesh.port;
@@ -34,11 +34,13 @@ pub(super) fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     config.full_mesh = mesh.full_mesh;
     let attempts_max = Descriptors::allowed().attempts_max();
     config.attempts_max = config.attempts_max.min(attempts_max);
+
     if mesh.password.is_some() {
         tracing::info!("Communication between peers via untrusted networks is encrypted.");
     } else {
         tracing::info!("Communication between peers is unencrypted.");
     }
+
     let mut config = node::Config::new(config);
     let offered = mesh.sleeve_cipher.offers_aes_gcm();
     let offered = offered.then_some(Capability::AesGcm).into_iter();
@@ -59,10 +61,10 @@ pub(super) fn add_services(
         config.mesh.password.as_ref(),
         config.mesh.secondary.as_ref(),
     );
-    node.mesh
-        .secondary
-        .iter_mut()
-        .for_each(|it| it.is_swapped = is_swapped);
+    if let Some(secondary) = &mut node.mesh.secondary {
+        secondary.is_swapped = is_swapped;
+    }
+
     node.mesh.stored_short_id = store.get(SHORT_ID)?;
     let restore = |options| restore_ipam(options, node.mesh.name, &config.mesh.nickname, store);
     node.ipam = config.ipam.as_ref().map(restore).transpose()?;
@@ -121,10 +123,12 @@ fn restore_ipam(
         init: options.init.clone(),
         reclaim_after: options.reclaim_after,
     };
+
     let mut rows = store.rows(ipam::rows::PREFIX)?;
     rows.extend(store.rows(ipam::rows::RESTING_PREFIX)?);
     let mut ipam = Ipam::new(config, rows, random::bytes()?, clock::now())
         .map_err(|error| anyhow::anyhow!(Condition::new(Kind::AddressDataDamaged, error)))?;
+
     // After a handover some rows may be in memory only.
     if store.unsaved().changes(ipam::rows::PREFIX)
         && let Err(error) = store.ensure_saved()

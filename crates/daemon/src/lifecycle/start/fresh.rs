@@ -34,6 +34,7 @@ impl Fresh {
         let Config {
             mesh, host, http, ..
         } = config;
+
         let lock = Lock::take(&host.state_dir)?;
         store::create_directory(&host.run_dir)?;
         directories::shut(&host.state_dir, None, None);
@@ -42,6 +43,7 @@ impl Fresh {
             http.control_group.as_ref(),
             config.proxy.as_ref(),
         );
+
         let store = Store::open(&host.state_dir)?;
         encryption::refuse_downgrade(mesh, &store)?;
         if let Some(kubernetes) = &config.kubernetes {
@@ -87,22 +89,26 @@ impl Origin for Fresh {
         store: &Arc<Store>,
         _: &Lock,
     ) -> anyhow::Result<Taken> {
-        let (mesh, options) = (&config.mesh, &config.host);
+        let mesh = &config.mesh;
+        let options = &config.host;
         let bridge = BridgeGuard::new(&options.bridge)?;
         let mut host = Host::new(host_config(config, own.name), Arc::clone(store))?;
         let (plane, events) = data_plane::start(mesh, options, own.name, &mut node_config)?;
         encrypted_paths::offer(&mut node_config, mesh, &plane, store);
-        let weave_neighbours;
-        (weave_neighbours, node_config.mesh.former_neighbours) =
-            WeaveNeighbours::open(&options.run_dir);
-        let (offer, mtu_bytes) = (node_config.offer, node_config.mtu_bytes);
+        let (weave_neighbours, former_neighbours) = WeaveNeighbours::open(&options.run_dir);
+        node_config.mesh.former_neighbours = former_neighbours;
+
+        let offer = node_config.offer;
+        let mtu_bytes = node_config.mtu_bytes;
         let node = Node::new(node_config, random::bytes()?, clock::now());
         host.keep_ports(&plane)?;
         plane.reconcile();
+
         store.put(BRIDGE, &options.bridge)?;
         own.remember(store)?;
         encryption::remember(mesh, store)?;
         bridge.disarm();
+
         Ok(Taken {
             node,
             plane: HostPlane {

@@ -44,7 +44,9 @@ impl LeftoverGuard {
 
 impl Drop for LeftoverGuard {
     fn drop(&mut self) {
-        if let Some(Err(error)) = self.is_armed.then(end_forwarding) {
+        if self.is_armed
+            && let Err(error) = end_forwarding()
+        {
             tracing::warn!("{error:#}");
         }
     }

@@ -55,10 +55,13 @@ pub(super) struct Listeners {
 
 impl Listeners {
     pub(super) async fn bind(config: &Config) -> anyhow::Result<Self> {
-        let (mesh, host, options) = (&config.mesh, &config.host, &config.http);
+        let mesh = &config.mesh;
+        let host = &config.host;
+        let options = &config.http;
         let listeners = links::listen(mesh.listen, mesh.port)
             .map_err(|error| mesh_bind_error(error, mesh.port))
             .with_context(|| format!("unable to listen for peers on port {}", mesh.port))?;
+
         let mut http = Vec::new();
         let group = options.control_group.as_ref();
         let socket = host.run_dir.join(api::SOCKET_NAME);
@@ -88,6 +91,7 @@ impl Listeners {
             }
             http.push((listener, scope));
         }
+
         if !config.shared_labels.is_empty() {
             http.push((bind_directory_socket(config).await?, Scope::Directory));
         }
@@ -134,7 +138,9 @@ pub(super) fn guarded_ports(
         preserves_client_ip: host.keeps_clients,
         has_container_policy: host.enforces_policy,
         blocked_tcp: tcp.filter(|port| *port != 0).collect(),
-        blocked_udp: [0, 1, 2].map(|more| mesh.port.saturating_add(more)).into(),
+        blocked_udp: [0, 1, 2]
+            .map(|offset| mesh.port.saturating_add(offset))
+            .into(),
     }
 }
 
@@ -151,7 +157,7 @@ pub(super) struct HttpListeners(Vec<(listen::Listener, Scope)>);
 impl HttpListeners {
     /// Returns the URL of the status page, if the status listener is on TCP.
     pub(super) fn status_page(&self) -> Option<String> {
-        self.0.iter().find_map(|it| match it {
+        self.0.iter().find_map(|listener| match listener {
             (listen::Listener::Tcp(socket), Scope::Status) => {
                 socket.local_addr().ok().map(http::page_url)
             }

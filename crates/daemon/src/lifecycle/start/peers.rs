@@ -90,6 +90,7 @@ pub(super) async fn initial_peers(
     if mesh.resume && !mesh.peers.is_empty() {
         bail!("You must not specify an initial peer list in conjunction with --resume");
     }
+
     let resumes = mesh.resume || is_continuation(host, store)?;
     let texts = if resumes {
         let former = configured(store)?.unwrap_or_else(|| mesh.peers.clone());
@@ -102,10 +103,11 @@ pub(super) async fn initial_peers(
         tracing::info!("Launch detected - using supplied peer list: [{list}]");
         mesh.peers.clone()
     };
+
     let (mut peers, errors) = resolve::resolve_all(&texts).await;
     // An unknown host name is taken for a typo if it is the only peer. A resolver outage must not prevent a start.
-    let is_alone = texts.len() == 1 && !errors.iter().any(resolve::PeerError::is_passing);
-    let is_fatal = |error: &&resolve::PeerError| is_alone || error.later().is_none();
+    let is_likely_typo = texts.len() == 1 && !errors.iter().any(resolve::PeerError::is_passing);
+    let is_fatal = |error: &&resolve::PeerError| is_likely_typo || error.later().is_none();
     let fatal: Vec<String> = errors
         .iter()
         .filter(is_fatal)
@@ -114,6 +116,7 @@ pub(super) async fn initial_peers(
     if !resumes && !fatal.is_empty() {
         bail!("{}", fatal.join("\n"));
     }
+
     // With other peers, the host may be joining another network.
     if !resumes && configured(store)?.as_ref() != Some(&mesh.peers) {
         former_neighbours::forget(store);

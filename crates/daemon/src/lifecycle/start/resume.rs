@@ -82,7 +82,8 @@ impl Origin for Handover<'_> {
     }
 
     fn open_state(mut self, config: &Config) -> anyhow::Result<Opened<Paused>> {
-        let (mesh, host) = (&config.mesh, &config.host);
+        let mesh = &config.mesh;
+        let host = &config.host;
         let Opening {
             name,
             offer,
@@ -90,6 +91,7 @@ impl Origin for Handover<'_> {
             passphrase,
             peers: former_peers,
         } = self.opening;
+
         let mut node_config = node_config(mesh, name);
         node_config.mesh.former_passphrase = passphrase;
         let (successor, events) =
@@ -97,10 +99,12 @@ impl Origin for Handover<'_> {
         if let Some(offer) = offer {
             encrypted_paths::make(&mut node_config, offer);
         }
-        let mut second = ask(&self.channel, config.host.enforces_policy)?;
+
+        let mut second = request_next(&self.channel, config.host.enforces_policy)?;
         let store = Arc::new(Store::open(&host.state_dir)?);
         take_unsaved(&mut second.reader(), &store);
         encryption::remember(mesh, &store)?;
+
         let prepared = Paused {
             channel: self.channel,
             second,
@@ -128,13 +132,17 @@ impl Origin for Handover<'_> {
             host_config(config, node_config.mesh.name),
             Arc::clone(store),
         )?;
-        let (offer, mtu_bytes, seed) = (node_config.offer, node_config.mtu_bytes, random::bytes()?);
+        let offer = node_config.offer;
+        let mtu_bytes = node_config.mtu_bytes;
+        let seed = random::bytes()?;
         let resumed = with_stack_wiped(|| resume(node_config, seed, &mut paused.second.reader()));
         let (node, table, mut resumed) = resumed.context(UNREADABLE)?;
-        let plane;
-        (plane, resumed.client) = take_place(&paused.channel, paused.successor, &table)?;
+
+        let (plane, client) = take_place(&paused.channel, paused.successor, &table)?;
+        resumed.client = client;
         lock.sign();
         host.keep_ports(&plane)?;
+
         let (weave_neighbours, _) = WeaveNeighbours::open(&config.host.run_dir);
         Ok(Taken {
             node,
@@ -173,7 +181,7 @@ fn take_unsaved(contents: &mut FdMessageReader<'_>, store: &Store) {
 /// Asks the old daemon for the next handover message, and waits for it. The request says that this daemon reads the
 /// sockets of the bulk lanes, that it knows IPv6, and whether it enforces the rules of containers. That of an earlier
 /// release is shorter.
-fn ask(channel: &UnixStream, enforces_policy: bool) -> anyhow::Result<ReceivedFdMessage> {
+fn request_next(channel: &UnixStream, enforces_policy: bool) -> anyhow::Result<ReceivedFdMessage> {
     let mut request = FdMessage::default();
     request.record.put(&true).put(&true).put(&enforces_policy);
     let next = request
@@ -194,14 +202,17 @@ fn resume(
         table,
         names,
     } = Node::resume(config, contents.record.part()??, seed, now)?;
+
     let mut links = Vec::new();
     for _ in 0..contents.record.take::<usize>()? {
-        let (link, unsent) = (contents.record.take()?, contents.record.bytes()?);
+        let link = contents.record.take()?;
+        let unsent = contents.record.bytes()?;
         let stream = contents.pop_fd()?;
         if wanted.extract_if(.., |wanted| *wanted == link).count() > 0 {
             links.push((link, stream, unsent.to_vec()));
         }
     }
+
     for link in wanted {
         let error = "it exited during a handover".to_owned();
         node.handle_input(node::Input::LinkClosed { link, error }, now);
@@ -224,21 +235,24 @@ fn take_place(
     table: &Arc<ForwardingTable>,
 ) -> anyhow::Result<(Arc<Plane>, Option<Client>)> {
     // The old daemon reads only the first request.
-    let mut last = ask(channel, false)?;
+    let mut last = request_next(channel, false)?;
     let mut last = last.reader();
-    let went_on = last
+    let forwarding = last
         .record
         .part()
         .flatten()
         .map(|counts| successor.resume_forwarding(table, counts));
-    let (log, client) = (last.pop_fd::<OwnedFd>(), last.pop_fd());
+    let log = last.pop_fd::<OwnedFd>();
+    let client = last.pop_fd();
     // EOF on the channel means that the old daemon has exited.
     let _ = (&*channel).read(&mut [0]);
+
     inherited::complete_handover();
-    let nowhere = File::options().write(true).open("/dev/null")?;
-    linux::system::proc::set_output(&nowhere, &log.context(UNREADABLE)?)
+    let dev_null = File::options().write(true).open("/dev/null")?;
+    linux::system::proc::set_output(&dev_null, &log.context(UNREADABLE)?)
         .context("taking over the log")?;
-    went_on.context(UNREADABLE)??;
+    forwarding.context(UNREADABLE)??;
+
     let plane = successor.replace_programs(table)?;
     tracing::info!("took over from the previous daemon");
     Ok((plane, client))

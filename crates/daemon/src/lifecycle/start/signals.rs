@@ -8,7 +8,7 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 use crate::base::task::{End, Tasks};
 
 /// How long a daemon that ends by itself stays to answer waiting requests.
-const LAST_ANSWERS: Duration = Duration::from_millis(200);
+const DRAIN_TIME: Duration = Duration::from_millis(200);
 
 /// The signals that a running daemon handles.
 pub(super) struct Signals {
@@ -35,7 +35,7 @@ impl Signals {
                 _ = self.quit.recv() => dump_threads(),
                 end = tasks.first_end() => {
                     // Give pending requests time to receive their error responses.
-                    tokio::time::sleep(LAST_ANSWERS).await;
+                    tokio::time::sleep(DRAIN_TIME).await;
                     return Err(end);
                 }
             }

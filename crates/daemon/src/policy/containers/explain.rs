@@ -24,7 +24,7 @@ use crate::diagnostics::addresses_from;
 const REPLY_TIMEOUT: Duration = Duration::from_millis(2500);
 /// How long the host of a container waits for the addresses of a domain name.
 const LOOKUP_TIME: Duration = Duration::from_millis(1100);
-/// The most hosts that are asked about an address which neither a name nor the ring leads to.
+/// The most hosts that are asked about an address whose owner is known from neither DNS nor the IPAM ring.
 const ASKED_MAX: usize = 64;
 /// All protocols and ports, as [`RulesReply::ports`] has them.
 const EVERYTHING: Span = (0, 0, u16::MAX);
@@ -41,6 +41,7 @@ struct Side {
     reply: RulesReply,
     /// Why its rules are not known or not enforced.
     note: Option<String>,
+    /// Whether its host has not replied.
     is_silent: bool,
 }
 
@@ -58,18 +59,25 @@ impl ContainerPolicy {
             .service
             .turn(move |enforcer| enforcer.source.resolve(&words, domain.as_deref()))
             .await?;
+
         let [from, to] = [0, 1].map(|end| self.side(&ends, end));
         let (from, to) = tokio::join!(from, to);
+
         let asked = port.map_or(EVERYTHING, |(protocol, number)| {
             (protocol.number(), number, number)
         });
         let texts = ends.each_ref().map(Named::text);
-        let [(egress, open), (ingress, reachable)] = [(&from, 0), (&to, 1)]
-            .map(|(side, end)| describe(&side.reply, &texts[end], end == 0, asked));
+        let (egress, open) = describe(&from.reply, &texts[0], true, asked);
+        let (ingress, reachable) = describe(&to.reply, &texts[1], false, asked);
         let is_open = !shared_ports(&open, &reachable).is_empty();
         let own_node = to.reply.own_host;
-        notes.extend([&from, &to].into_iter().filter_map(|it| it.note.clone()));
+        notes.extend(
+            [&from, &to]
+                .into_iter()
+                .filter_map(|side| side.note.clone()),
+        );
         notes.dedup();
+
         Ok(Explanation {
             port: port.map(|(protocol, number)| format!("{number}/{protocol}")),
             allowed: texts[0] == texts[1] || own_node || is_open,
@@ -84,7 +92,8 @@ impl ContainerPolicy {
 
     /// Says what the rules of a local container allow.
     pub(super) async fn answer(&self, question: RulesQuestion) -> RulesReply {
-        let (address, name) = (question.address, question.other.clone());
+        let address = question.address;
+        let name = question.other.clone();
         let servers = self.service.turn(move |enforcer| {
             let rules = &enforcer.source;
             rules.holder_of(address).map(|_| rules.dns_servers())
@@ -101,10 +110,12 @@ impl ContainerPolicy {
             .await
     }
 
+    /// Asks this host, and then other hosts, for the rules of one end: 0 is the source, and 1 the destination.
     async fn side(&self, ends: &[Named; 2], end: usize) -> Side {
         let Named::Address(address) = ends[end] else {
             return Side::default();
         };
+
         let question = RulesQuestion {
             address,
             egress: end == 0,
@@ -120,6 +131,7 @@ impl ContainerPolicy {
                 ..Side::default()
             };
         };
+
         let Ok(snapshot) = driver.snapshot().await else {
             return Side {
                 is_silent: true,
@@ -127,6 +139,7 @@ impl ContainerPolicy {
             };
         };
         let (hosts, is_sure) = task::run_blocking(move || hosts_of(&snapshot, allocation)).await;
+
         let ask = async |(peer, label): (PeerName, String)| {
             let reply = tokio::time::timeout(
                 REPLY_TIMEOUT,
@@ -135,9 +148,10 @@ impl ContainerPolicy {
             let reply = reply.await.ok().flatten();
             (
                 label,
-                reply.and_then(|it| serde_json::from_value::<RulesReply>(it).ok()),
+                reply.and_then(|json| serde_json::from_value::<RulesReply>(json).ok()),
             )
         };
+
         let mut side = Side::default();
         for (host, reply) in join_all(hosts.into_iter().map(ask)).await {
             match reply {
@@ -181,7 +195,7 @@ impl ContainerRules {
         words: &[String; 2],
         domain: Option<&str>,
     ) -> Result<([Named; 2], Vec<String>), String> {
-        let given = words.each_ref().map(|it| it.parse::<IpAddr>().ok());
+        let given = words.each_ref().map(|word| word.parse::<IpAddr>().ok());
         let is_ipv6 = given.iter().flatten().any(IpAddr::is_ipv6);
         if is_ipv6 && given.iter().flatten().any(IpAddr::is_ipv4) {
             return Err("one end is an IPv4 address, and the other an IPv6 address".to_owned());
@@ -195,14 +209,16 @@ impl ContainerRules {
         if is_ipv6 && prefix.is_none() {
             return Err("the containers have no IPv6 addresses: give an IPv4 address".to_owned());
         }
+
         let mut notes = Vec::new();
         let mut resolve = |end: usize| {
             if let Some(address) = given[end] {
                 return Ok(Named::Address(address));
             }
-            let (word, shown) = (&words[end], printable(&words[end]));
+            let word = &words[end];
+            let shown = printable(word);
             let name = word.trim_end_matches('.').to_ascii_lowercase();
-            let is_inside = domain.is_some_and(|it| name.ends_with(&format!(".{it}")));
+            let is_inside = domain.is_some_and(|domain| name.ends_with(&format!(".{domain}")));
             match self.addresses_of(word, &name, domain)[..] {
                 [] if end == 1 && name.contains('.') && !is_inside => {
                     Ok(Named::Domain(printable(&name)))
@@ -223,10 +239,8 @@ impl ContainerRules {
     }
 
     fn addresses_of(&self, word: &str, name: &str, domain: Option<&str>) -> Vec<Ipv4Addr> {
-        let (names, qualified) = (
-            &self.compiler.names,
-            format!("{name}.{}", domain.unwrap_or_default()),
-        );
+        let names = &self.compiler.names;
+        let qualified = format!("{name}.{}", domain.unwrap_or_default());
         let found = Vec::from_iter(
             names
                 .addresses_of(name)
@@ -235,13 +249,17 @@ impl ContainerRules {
         if !found.is_empty() {
             return found;
         }
-        let local = self
-            .interfaces
-            .values()
-            .filter(|it| it.name.strip_prefix("netns:").unwrap_or(&it.name) == word);
+
+        let local = self.interfaces.values().filter(|interface| {
+            interface
+                .name
+                .strip_prefix("netns:")
+                .unwrap_or(&interface.name)
+                == word
+        });
         local
-            .flat_map(|it| &it.member.addresses)
-            .map(|it| it.address())
+            .flat_map(|interface| &interface.member.addresses)
+            .map(|cidr| cidr.address())
             .collect()
     }
 
@@ -254,6 +272,7 @@ impl ContainerRules {
         let Some(interface) = self.holder_of(question.address) else {
             return reply;
         };
+
         let locate = self.locator();
         let (other, name) = match question.other.parse() {
             Ok(address) => (locate(address), None),
@@ -263,6 +282,7 @@ impl ContainerRules {
                 (best.unwrap_or(Other::Public), Some(question.other.as_str()))
             }
         };
+
         let direction = if question.egress {
             Direction::Egress
         } else {
@@ -295,17 +315,18 @@ impl ContainerRules {
             audit: options.rules(direction).is_some() && !options.enforces(direction),
             ..self.describe(interface)
         });
+
         if let Other::Host(address) = other {
             reply.own_host = !question.egress;
             for server in self
                 .dns_addresses()
                 .iter()
-                .filter(|it| question.egress && it.ip() == address)
+                .filter(|server| question.egress && server.ip() == address)
             {
                 reply.matching.push("Weft's DNS server".to_owned());
                 reply.ports.extend(
                     [Protocol::Tcp, Protocol::Udp]
-                        .map(|it| (it.number(), server.port(), server.port())),
+                        .map(|protocol| (protocol.number(), server.port(), server.port())),
                 );
             }
         }
@@ -344,16 +365,23 @@ impl ContainerRules {
 
     /// Returns a function that says where an address is, as the kernel's rules see it.
     pub(super) fn locator(&self) -> impl Fn(IpAddr) -> Other {
-        let own = Netlink::open().and_then(|mut netlink| netlink.all_addresses());
-        let own = BTreeSet::from_iter(own.into_iter().flatten().map(|(_, cidr)| cidr.address()));
+        let host_addresses = Netlink::open().and_then(|mut netlink| netlink.all_addresses());
+        let host_addresses = BTreeSet::from_iter(
+            host_addresses
+                .into_iter()
+                .flatten()
+                .map(|(_, cidr)| cidr.address()),
+        );
         let families = self.compiler.settings().families;
         let interfaces = self.interfaces.values();
-        let addresses = interfaces.flat_map(|it| families.addresses(&it.member.addresses));
-        let subnets = BTreeSet::from_iter(addresses.map(|it| it.network()));
+        let addresses =
+            interfaces.flat_map(|interface| families.addresses(&interface.member.addresses));
+        let subnets = BTreeSet::from_iter(addresses.map(|cidr| cidr.network()));
+
         move |address| {
-            if own.contains(&address) {
+            if host_addresses.contains(&address) {
                 Other::Host(address)
-            } else if subnets.iter().any(|it| it.contains(address)) {
+            } else if subnets.iter().any(|subnet| subnet.contains(address)) {
                 Other::OnBridge(address)
             } else {
                 Other::Outside(address)
@@ -362,42 +390,45 @@ impl ContainerRules {
     }
 }
 
-/// Returns the other hosts that may have an address, with their names, and whether its names or the ring lead to them.
+/// Returns the other hosts that may have an address, with their names, and whether DNS or the IPAM ring points to them.
 fn hosts_of(snapshot: &NodeSnapshot, address: Ipv4Addr) -> (Vec<(PeerName, String)>, bool) {
     let node = snapshot.own_status(clock::now());
-    let entries = snapshot.names().map(|it| it.entries()).unwrap_or_default();
+    let entries = snapshot
+        .names()
+        .map(|names| names.entries())
+        .unwrap_or_default();
     let named = entries
         .iter()
-        .filter(|it| it.address == address && it.tombstone == 0);
+        .filter(|entry| entry.address == address && entry.tombstone == 0);
     let mut ring = node
         .ipam
         .iter()
         .flat_map(|ipam| ipam.entries.iter().flatten());
     let owner = ring.find(|entry| address.to_bits().wrapping_sub(entry.token) < entry.size);
-    let mut hosts = BTreeSet::from_iter(named.map(|it| it.origin).chain(owner.map(|it| it.peer)));
+    let origins = named.map(|entry| entry.origin);
+    let mut hosts = BTreeSet::from_iter(origins.chain(owner.map(|entry| entry.peer)));
+
     let is_sure = !hosts.is_empty();
     if !is_sure && address.is_private() {
-        hosts.extend(snapshot.peers().filter(|it| it.2).map(|it| it.0));
+        let reachable = snapshot
+            .peers()
+            .filter(|(_, _, is_reachable)| *is_reachable);
+        hosts.extend(reachable.map(|(peer, _, _)| peer));
     }
     hosts.remove(&node.mesh.name);
-    let label = |peer| {
-        let found = snapshot.peers().find(|it| it.0 == peer);
-        found.map_or_else(|| peer.to_string(), |it| printable(it.1))
+
+    let label = |peer| match snapshot.peers().find(|(name, _, _)| *name == peer) {
+        Some((_, nickname, _)) => printable(nickname),
+        None => peer.to_string(),
     };
-    (
-        hosts
-            .into_iter()
-            .take(ASKED_MAX)
-            .map(|it| (it, label(it)))
-            .collect(),
-        is_sure,
-    )
+    let asked = hosts.into_iter().take(ASKED_MAX);
+    (asked.map(|peer| (peer, label(peer))).collect(), is_sure)
 }
 
 /// Returns what one end says, and the part of `asked` that it lets pass.
 fn describe(reply: &RulesReply, address: &str, is_egress: bool, asked: Span) -> (End, Vec<Span>) {
     let container = reply.container.as_ref();
-    let (key, rules, of_network) = match container {
+    let (key, rules, network_rules) = match container {
         Some(container) if is_egress => (EGRESS, &container.egress, &container.network_egress),
         Some(container) => (INGRESS, &container.ingress, &container.network_ingress),
         None => ("", &None, &None),
@@ -409,15 +440,15 @@ fn describe(reply: &RulesReply, address: &str, is_egress: bool, asked: Span) -> 
 
     let open = shared_ports(&reply.ports, &[asked]);
     let finding = rules.as_ref().map(|rules| {
-        let policy = match of_network {
+        let policy = match network_rules {
             None => option(rules),
-            Some(of_network) if of_network == rules => {
+            Some(network_rules) if network_rules == rules => {
                 format!("{} from its network", option(rules))
             }
-            Some(of_network) => format!(
+            Some(network_rules) => format!(
                 "{} within its network's {}",
                 option(rules),
-                option(of_network)
+                option(network_rules)
             ),
         };
         Finding {
@@ -433,8 +464,8 @@ fn describe(reply: &RulesReply, address: &str, is_egress: bool, asked: Span) -> 
     });
 
     let end = End {
-        container: container.map(|it| printable(&it.name)),
-        audit: container.is_some_and(|it| it.audit),
+        container: container.map(|container| printable(&container.name)),
+        audit: container.is_some_and(|container| container.audit),
         address: address.to_owned(),
         policies: Vec::from_iter(finding),
         ..End::default()

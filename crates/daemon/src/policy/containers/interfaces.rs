@@ -34,9 +34,9 @@ pub(super) struct Interface {
     /// The indexes of the host's links into its namespace when `other_links` was read.
     pub(super) host_ends: Vec<u32>,
     pub(super) other_links: Vec<OtherLink>,
-    /// The names of those that lead past its rules.
+    /// The names of the other links that bypass its rules.
     pub(super) bypasses: Vec<String>,
-    /// The names of those that would, but are cut off.
+    /// The names of the other links that would bypass its rules, but are cut off.
     pub(super) cut_off: Vec<String>,
     /// The entry that it has followed last. The table replaces an entry when that changes.
     followed: Option<Arc<Entry>>,
@@ -74,7 +74,7 @@ impl Interface {
                 addresses: record
                     .addresses
                     .iter()
-                    .filter_map(|it| it.parse().ok())
+                    .filter_map(|text| text.parse().ok())
                     .collect(),
                 netns_id: None,
                 options: Arc::new(options),
@@ -110,11 +110,12 @@ impl Interface {
         let peer = port.peer.as_ref().filter(|_| port.is_on_bridge)?;
         let addresses = entry
             .placed(Placement::Interface)
-            .filter(|it| peer.addresses.contains(it));
+            .filter(|cidr| peer.addresses.contains(cidr));
         let addresses = addresses
             .filter_map(Cidr::ipv4)
-            .filter(|it| !taken.contains(&it.address()));
-        let addresses = Vec::from_iter(addresses.map(|it| it.to_string()));
+            .filter(|cidr| !taken.contains(&cidr.address()));
+        let addresses = Vec::from_iter(addresses.map(|cidr| cidr.to_string()));
+
         let directions = [(INGRESS, Direction::Ingress), (EGRESS, Direction::Egress)].into_iter();
         let closed = directions.filter(|(_, direction)| {
             is_first
@@ -132,6 +133,7 @@ impl Interface {
         } else if addresses.is_empty() {
             return None;
         }
+
         let record = Record {
             endpoint: entry.id.to_string(),
             serial: new_serial(),
@@ -143,13 +145,17 @@ impl Interface {
         Some(Self::new(port.name.clone(), record, None))
     }
 
-    /// Takes addresses away that another interface gets.
+    /// Removes addresses that another interface gets. Returns whether its record has changed.
     pub(super) fn give_up(&mut self, addresses: &[Ipv4Cidr]) -> bool {
-        let is_kept = |cidr: &Ipv4Cidr| addresses.iter().all(|it| it.address() != cidr.address());
+        let is_kept = |cidr: &Ipv4Cidr| {
+            addresses
+                .iter()
+                .all(|other| other.address() != cidr.address())
+        };
         let before = self.record.addresses.len();
         self.record
             .addresses
-            .retain(|it| it.parse().is_ok_and(|it| is_kept(&it)));
+            .retain(|text| text.parse().is_ok_and(|cidr| is_kept(&cidr)));
         self.member.addresses.retain(is_kept);
 
         let has_changed = self.record.addresses.len() < before;
@@ -162,7 +168,7 @@ impl Interface {
     /// Follows the entry of its endpoint. Returns `false` if the interface has ended. One that was deleted while its
     /// container lives has not, because it is created again.
     pub(super) fn follow(&mut self, entry: Option<&Arc<Entry>>) -> bool {
-        if let Some((entry, followed)) = entry.zip(self.followed.as_ref())
+        if let (Some(entry), Some(followed)) = (entry, &self.followed)
             && Arc::ptr_eq(entry, followed)
         {
             return true;
@@ -213,9 +219,9 @@ impl Interface {
     /// Binds the published ports again after a start of the daemon, whose predecessor may still hold them, and starts their relays.
     pub(super) fn serve_ports(&mut self, relay: &Relay) {
         if self.reservations.is_none() && ports::is_held_by_daemon(&self.id) {
-            let all = self.member.published.iter().map(ports::bind);
-            let all = all.collect::<Result<Vec<_>, _>>().ok();
-            self.reservations = all.map(|it| it.into_iter().flatten().collect());
+            let bound = self.member.published.iter().map(ports::bind);
+            let bound = bound.collect::<Result<Vec<_>, _>>().ok();
+            self.reservations = bound.map(|sockets| sockets.into_iter().flatten().collect());
         }
         if self.relays.is_none()
             && let Some(reservations) = &self.reservations

@@ -24,7 +24,7 @@ pub(super) enum PortError {
 pub(super) fn published(chosen: &[Requested]) -> Vec<PublishedPort> {
     chosen
         .iter()
-        .filter_map(|it| convert(it, it.host_port))
+        .filter_map(|port| convert(port, port.host_port))
         .collect()
 }
 
@@ -49,7 +49,7 @@ pub(super) fn bind(port: &PublishedPort) -> io::Result<Vec<Reservation>> {
         .clone()
         .filter(|_| port.protocol != Protocol::Sctp);
     numbers
-        .map(|it| reserve(port.protocol, port.host_address, it))
+        .map(|number| reserve(port.protocol, port.host_address, number))
         .collect()
 }
 
@@ -60,20 +60,27 @@ pub(super) fn choose(
     taken: &[(&str, &PublishedPort)],
 ) -> Result<(Vec<Requested>, Vec<Reservation>), PortError> {
     // The limits hold before any socket is opened.
-    let probes = requested.iter().map(|it| convert(it, it.host_port.max(1)));
+    let probes = requested
+        .iter()
+        .map(|port| convert(port, port.host_port.max(1)));
     let probes = probes.collect::<Option<Vec<_>>>().ok_or_else(|| {
         PortError::Other("a published port must be tcp, udp or sctp, and at most 65535".to_owned())
     })?;
     check_published(&probes).map_err(PortError::Other)?;
-    let (mut chosen, mut held) = (Vec::new(), Vec::new());
+
+    let mut chosen = Vec::new();
+    let mut held = Vec::new();
     for (port, probe) in requested.iter().zip(probes) {
+        // Port 0 lets the kernel choose a free port.
         let first = match port.host_port {
             0 => reserve(probe.protocol, probe.host_address, 0)
-                .map_err(|error| unbound(&probe, &error))?
+                .map_err(|error| bind_error(&probe, &error))?
                 .address
                 .port(),
             given => given,
         };
+
+        // The first free port of the range is taken.
         let mut failure = None;
         for host_port in first..=port.host_port_max.unwrap_or(0).max(first) {
             let Some(wanted) = convert(port, host_port) else {
@@ -93,26 +100,29 @@ pub(super) fn choose(
                 Err(error) => failure = Some(error),
             }
         }
-        failure.map_or(Ok(()), Err)?;
+        if let Some(error) = failure {
+            return Err(error);
+        }
     }
     Ok((chosen, held))
 }
 
+/// Reserves the ports of one entry, unless another container publishes one of them.
 fn take(
     id: &EndpointId,
     wanted: &PublishedPort,
     taken: &[(&str, &PublishedPort)],
 ) -> Result<Vec<Reservation>, PortError> {
-    if let Some((owner, _)) = taken.iter().find(|(_, it)| it.overlaps(wanted)) {
+    if let Some((owner, _)) = taken.iter().find(|(_, port)| port.overlaps(wanted)) {
         return Err(PortError::Published((*owner).to_owned(), wanted.clone()));
     }
     if !is_held_by_daemon(id) {
         return Ok(Vec::new());
     }
-    bind(wanted).map_err(|error| unbound(wanted, &error))
+    bind(wanted).map_err(|error| bind_error(wanted, &error))
 }
 
-fn unbound(port: &PublishedPort, error: &io::Error) -> PortError {
+fn bind_error(port: &PublishedPort, error: &io::Error) -> PortError {
     let failure = |why: &str| format!("cannot publish {port}: {why}");
     if error.kind() == io::ErrorKind::AddrInUse {
         PortError::InUse(failure(

@@ -19,7 +19,7 @@ const IS_ON: &str = "policy/on";
 pub(super) struct Record {
     /// The id of its endpoint.
     pub(super) endpoint: String,
-    /// A random number that tells it from an earlier interface with the same port.
+    /// A random number that distinguishes it from an earlier interface with the same port.
     pub(super) serial: u64,
     pub(super) mac: String,
     pub(super) addresses: Vec<String>,

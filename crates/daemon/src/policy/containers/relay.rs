@@ -35,7 +35,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Relay {
     filter: Arc<dyn Filter>,
     tasks: Tasks,
-    room: Arc<Semaphore>,
+    client_slots: Arc<Semaphore>,
 }
 
 /// The port of a container to which a relay leads.
@@ -63,7 +63,7 @@ impl Relay {
         Self {
             filter: Arc::new(filter),
             tasks,
-            room: Arc::new(Semaphore::new(CLIENTS_MAX)),
+            client_slots: Arc::new(Semaphore::new(CLIENTS_MAX)),
         }
     }
 
@@ -111,7 +111,9 @@ impl PortRelay {
         let outside_client = is_outside.then_some(client);
 
         let server = self.relay.filter.server_for(&self.target, outside_client)?;
-        let permit = Arc::clone(&self.relay.room).try_acquire_owned().ok()?;
+        let permit = Arc::clone(&self.relay.client_slots)
+            .try_acquire_owned()
+            .ok()?;
         Some((server, permit))
     }
 
@@ -156,6 +158,7 @@ impl PortRelay {
                 continue;
             };
             datagram.truncate(received.bytes);
+
             let client = UdpPeer {
                 address: received.from,
                 local: received.to,

@@ -47,7 +47,7 @@ pub(super) enum Refusal {
 pub(super) struct View {
     /// Whether this daemon has compiled the rules, and tried to load them.
     pub(super) is_compiled: bool,
-    pub(super) interfaces: Vec<Shown>,
+    pub(super) interfaces: Vec<InterfaceView>,
     /// The options of the containers that have egress rules, by address.
     pub(super) egress: BTreeMap<Ipv4Addr, Arc<Options>>,
     /// The bridge ports whose rules do not fit.
@@ -56,7 +56,7 @@ pub(super) struct View {
 
 /// An interface as the status shows it.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Shown {
+pub(super) struct InterfaceView {
     pub(super) name: String,
     pub(super) member: Member,
     pub(super) bypasses: Vec<String>,
@@ -178,7 +178,7 @@ impl ContainerRules {
             renew_at: clock::now(),
             view: Arc::default(),
         };
-        rules.show();
+        rules.update_view();
         Ok(rules)
     }
 
@@ -216,9 +216,9 @@ impl ContainerRules {
 
     fn serve_ports(&mut self) {
         if let Some(relay) = &self.relay {
-            self.interfaces
-                .values_mut()
-                .for_each(|interface| interface.serve_ports(relay));
+            for interface in self.interfaces.values_mut() {
+                interface.serve_ports(relay);
+            }
         }
     }
 
@@ -234,7 +234,7 @@ impl ContainerRules {
     /// Returns the addresses at which containers may always ask Weft's DNS server.
     pub(super) fn dns_addresses(&self) -> Vec<SocketAddr> {
         let mut addresses = self.dns_servers();
-        addresses.retain(|it| !it.ip().is_unspecified() && !it.ip().is_loopback());
+        addresses.retain(|address| !address.ip().is_unspecified() && !address.ip().is_loopback());
         addresses.sort();
         addresses.dedup();
         addresses
@@ -243,8 +243,10 @@ impl ContainerRules {
     /// Returns the interface that has an address.
     pub(super) fn holder_of(&self, address: IpAddr) -> Option<&Interface> {
         let address = self.compiler.settings().families.allocation_of(address)?;
-        let mut all = self.interfaces.values();
-        all.find(|it| it.member.addresses.iter().any(|it| it.address() == address))
+        self.interfaces.values().find(|interface| {
+            let addresses = &interface.member.addresses;
+            addresses.iter().any(|cidr| cidr.address() == address)
+        })
     }
 
     /// Drops the interfaces that have ended, and adopts those that were not admitted. Returns whether the table could be read.
@@ -281,11 +283,15 @@ impl ContainerRules {
         });
 
         if !changed.is_empty() {
-            let record = |port| self.interfaces.get(port).map(|it: &Interface| &it.record);
+            let record = |port| {
+                self.interfaces
+                    .get(port)
+                    .map(|interface: &Interface| &interface.record)
+            };
             self.records
                 .update(changed.iter().map(|port| (port, record(port))));
             self.learned
-                .retain(self.interfaces.values().map(|it| &it.member));
+                .retain(self.interfaces.values().map(|interface| &interface.member));
         }
         true
     }
@@ -309,25 +315,27 @@ impl ContainerRules {
     }
 
     /// Brings the view's interfaces up to date.
-    fn show(&mut self) {
-        let shown = self.interfaces.values().map(|it| Shown {
-            name: it.name.clone(),
-            member: it.member.clone(),
-            bypasses: it.bypasses.clone(),
-            cut_off: it.cut_off.clone(),
+    fn update_view(&mut self) {
+        let shown = self.interfaces.values().map(|interface| InterfaceView {
+            name: interface.name.clone(),
+            member: interface.member.clone(),
+            bypasses: interface.bypasses.clone(),
+            cut_off: interface.cut_off.clone(),
         });
         let shown = Vec::from_iter(shown);
         if shown != self.view.interfaces {
             let view = Arc::make_mut(&mut self.view);
-            let members = shown.iter().map(|it| &it.member);
+            let members = shown.iter().map(|interface| &interface.member);
             let isolated =
-                members.filter(|it| it.options.rules(policy::Direction::Egress).is_some());
-            let egress = isolated.flat_map(|it| {
-                it.addresses
+                members.filter(|member| member.options.rules(policy::Direction::Egress).is_some());
+            let egress = isolated.flat_map(|member| {
+                member
+                    .addresses
                     .iter()
-                    .map(|cidr| (cidr.address(), Arc::clone(&it.options)))
+                    .map(|cidr| (cidr.address(), Arc::clone(&member.options)))
             });
-            (view.egress, view.interfaces) = (egress.collect(), shown);
+            view.egress = egress.collect();
+            view.interfaces = shown;
         }
     }
 }
@@ -345,7 +353,8 @@ impl RuleSource for ContainerRules {
     }
 
     fn apply(&mut self, changes: Vec<ZoneChange>) {
-        let (names, now) = (&mut self.compiler.names, clock::now());
+        let names = &mut self.compiler.names;
+        let now = clock::now();
         for change in changes.iter().filter(|_| self.is_on) {
             let Some(record) = change.live_record() else {
                 continue;
@@ -372,17 +381,16 @@ impl RuleSource for ContainerRules {
         let (is_renamed, vacated) = self.compiler.follow_names(members);
         self.vacated.extend(vacated);
         self.judge_other_links();
-        self.show();
+        self.update_view();
 
         let mut inputs = Inputs {
             members: self.members().cloned().collect(),
             dns_addresses: self.dns_addresses(),
         };
         if !self.is_on {
-            inputs
-                .members
-                .iter_mut()
-                .for_each(|member| member.published.clear());
+            for member in &mut inputs.members {
+                member.published.clear();
+            }
         }
         if !lacks_rules && !is_renamed && self.inputs.as_ref() == Some(&inputs) {
             return None;

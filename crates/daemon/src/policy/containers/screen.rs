@@ -19,24 +19,29 @@ use crate::policy::enforcer::RuleSource as _;
 const WAITING_MAX: usize = 1024;
 const BATCH_MAX: usize = 64;
 
-type Lesson = (IpAddr, Resolved, Release);
+/// A DNS response that is held back until the kernel allows its addresses.
+struct HeldResponse {
+    client: IpAddr,
+    resolved: Resolved,
+    release: Release,
+}
 
 /// The part of network policy that the DNS server calls.
 pub(super) struct DnsScreen {
     view: watch::Receiver<Arc<View>>,
     families: IpFamilies,
-    lessons: mpsc::Sender<Lesson>,
-    /// The other end of `lessons`, until the task takes it.
-    waiting: Mutex<Option<mpsc::Receiver<Lesson>>>,
+    responses: mpsc::Sender<HeldResponse>,
+    /// The other end of `responses`, until the task takes it.
+    waiting: Mutex<Option<mpsc::Receiver<HeldResponse>>>,
 }
 
 impl DnsScreen {
     pub(super) fn new(view: watch::Receiver<Arc<View>>, families: IpFamilies) -> Self {
-        let (lessons, waiting) = mpsc::channel(WAITING_MAX);
+        let (responses, waiting) = mpsc::channel(WAITING_MAX);
         Self {
             view,
             families,
-            lessons,
+            responses,
             waiting: Mutex::new(Some(waiting)),
         }
     }
@@ -71,11 +76,14 @@ impl Screen for DnsScreen {
     }
 
     fn learn(&self, client: IpAddr, resolved: Resolved, release: Release) {
-        if let Err(error) = self
-            .lessons
-            .try_send((client.to_canonical(), resolved, release))
-        {
-            error.into_inner().2(false);
+        let response = HeldResponse {
+            client: client.to_canonical(),
+            resolved,
+            release,
+        };
+        if let Err(error) = self.responses.try_send(response) {
+            let HeldResponse { release, .. } = error.into_inner();
+            release(false);
         }
     }
 }
@@ -86,20 +94,25 @@ impl ContainerPolicy {
         let Some(mut waiting) = locked(&self.screen.waiting).take() else {
             return;
         };
-        // Until then the sets may be those of an earlier release, or missing.
+        // Until the first compilation, the sets may be those of an earlier release, or missing.
         let mut views = self.service.subscribe();
         let _ = views.wait_for(|view| view.is_compiled).await;
 
         let mut batch = Vec::new();
         while waiting.recv_many(&mut batch, BATCH_MAX).await > 0 {
-            let lessons = std::mem::take(&mut batch);
+            let responses = std::mem::take(&mut batch);
             self.service
                 .turn(|enforcer| {
-                    for (client, resolved, release) in lessons {
+                    for HeldResponse {
+                        client,
+                        resolved,
+                        release,
+                    } in responses
+                    {
                         let learned = enforcer.learn(client, &resolved);
                         if let Err(why) = &learned {
-                            let (container, name) =
-                                (enforcer.source.view().name_of(client), resolved.name);
+                            let container = enforcer.source.view().name_of(client);
+                            let name = resolved.name;
                             log::because_of(Cause::Remote(client, None), || {
                                 tracing::warn!(
                                     container,

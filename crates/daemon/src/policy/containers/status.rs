@@ -24,9 +24,14 @@ impl View {
     /// Returns the name of the container that has an address, or else that address.
     pub(super) fn name_of(&self, address: IpAddr) -> String {
         let own = wire::embedded_ipv4(address.to_canonical());
-        let mut all = self.interfaces.iter();
-        let found = all.find(|it| it.member.addresses.iter().any(|it| it.address() == own));
-        found.map_or_else(|| address.to_string(), |it| printable(&it.name))
+        let found = self.interfaces.iter().find(|interface| {
+            let addresses = &interface.member.addresses;
+            addresses.iter().any(|cidr| cidr.address() == own)
+        });
+        found.map_or_else(
+            || address.to_string(),
+            |interface| printable(&interface.name),
+        )
     }
 }
 
@@ -40,11 +45,12 @@ impl ContainerRules {
             .settings()
             .families
             .addresses(&member.addresses);
+
         Container {
             name: printable(&interface.name),
             addresses: addresses
                 .iter()
-                .map(|it| it.address().to_string())
+                .map(|cidr| cidr.address().to_string())
                 .collect(),
             ingress: texts(options.rules(Direction::Ingress)),
             egress: texts(options.rules(Direction::Egress)),
@@ -54,7 +60,11 @@ impl ContainerRules {
             unbound: member.options.is_unbound,
             ports: member.published.iter().map(ToString::to_string).collect(),
             learned: self.learned.count(member, clock::now()),
-            bypasses: interface.bypasses.iter().map(|it| printable(it)).collect(),
+            bypasses: interface
+                .bypasses
+                .iter()
+                .map(|link| printable(link))
+                .collect(),
         }
     }
 }
@@ -79,11 +89,12 @@ impl ContainerPolicy {
                 let used = rules
                     .interfaces
                     .values()
-                    .filter(|it| !it.member.addresses.is_empty());
-                Vec::from_iter(used.map(|it| rules.describe(it)))
+                    .filter(|interface| !interface.member.addresses.is_empty());
+                Vec::from_iter(used.map(|interface| rules.describe(interface)))
             })
             .await;
         containers.sort_by(|a, b| a.name.cmp(&b.name));
+
         let view = self.service.view();
         let loaded = self.service.status();
         (self.is_on || !containers.is_empty()).then(|| Status {
@@ -100,12 +111,17 @@ impl ContainerPolicy {
     /// Returns why the rules do not work as they should.
     fn failure(&self, view: &View) -> Option<String> {
         if !self.is_on && !view.interfaces.is_empty() {
-            let names = Vec::from_iter(view.interfaces.iter().map(|it| printable(&it.name)));
+            let names = Vec::from_iter(
+                view.interfaces
+                    .iter()
+                    .map(|interface| printable(&interface.name)),
+            );
             let names = report::hosts::some_of(&Vec::from_iter(names.iter().map(String::as_str)));
             return Some(format!(
                 "Weft was launched without --policy, so the containers with rules are cut off: {names}"
             ));
         }
+
         let loaded = self.service.status();
         let cut_off = (self.is_on && loaded.lacks_bridge_netfilter)
             .then(|| format!("containers with rules are cut off, because {MISSING}"));
@@ -128,14 +144,12 @@ impl ContainerPolicy {
                     Direction::Egress => (from, EGRESS),
                     Direction::Ingress => (to, INGRESS),
                 };
-                let (verdict, name) = (
-                    if *is_audited {
-                        "would be blocked"
-                    } else {
-                        "blocked"
-                    },
-                    view.name_of(own.ip()),
-                );
+                let verdict = if *is_audited {
+                    "would be blocked"
+                } else {
+                    "blocked"
+                };
+                let name = view.name_of(own.ip());
                 (
                     from.ip(),
                     format!(
@@ -144,8 +158,11 @@ impl ContainerPolicy {
                 )
             }
             Blocked::Frame(port) => {
-                let found = view.interfaces.iter().find(|it| it.member.port == *port);
-                let name = printable(found.map_or(port, |it| &it.name));
+                let found = view
+                    .interfaces
+                    .iter()
+                    .find(|interface| interface.member.port == *port);
+                let name = printable(found.map_or(port, |interface| &interface.name));
                 let line = format!(
                     "the container {name} sent a frame with an address that is not its own, a VLAN tag or an unknown protocol, \
                      which was dropped; see docs/container-policy.md if it routes or has a floating address"
@@ -168,16 +185,18 @@ impl ContainerPolicy {
 
 impl RuntimeSource for Source {
     fn describe(&self, status: &mut RuntimeStatus) {
-        let (Self(policy), view) = (self, self.0.service.view());
+        let Self(policy) = self;
+        let view = policy.service.view();
         status.policy = policy.is_on.then(|| PolicyCounters {
             blocked: locked(&policy.blocked).clone(),
             errors: policy.service.status().error_count,
         });
+
         let mut rules = view
             .interfaces
             .iter()
-            .flat_map(|it| it.member.options.all_rules());
-        status.trusts_names = policy.is_on && rules.any(|it| it.name().is_some());
+            .flat_map(|interface| interface.member.options.all_rules());
+        status.trusts_names = policy.is_on && rules.any(|rule| rule.name().is_some());
     }
 
     fn conditions(&self) -> Vec<Condition> {
@@ -185,14 +204,15 @@ impl RuntimeSource for Source {
         let failed = self.0.failure(&view);
         let mut found =
             Vec::from_iter(failed.map(|what| Condition::new(Kind::PolicyRulesFailed, what)));
+
         for interface in &view.interfaces {
             let name = printable(&interface.name);
-            let open = interface.bypasses.first().zip(Some("leads past them"));
-            let cut_off = interface
-                .cut_off
-                .first()
-                .zip(Some("would lead past them, and is cut off"));
-            if let Some((other, effect)) = open.or(cut_off) {
+            let bypass = match (interface.bypasses.first(), interface.cut_off.first()) {
+                (Some(link), _) => Some((link, "leads past them")),
+                (None, Some(link)) => Some((link, "would lead past them, and is cut off")),
+                (None, None) => None,
+            };
+            if let Some((other, effect)) = bypass {
                 let what = format!(
                     "the container {name} has rules, but its interface {} {effect}",
                     printable(other)
@@ -222,7 +242,8 @@ impl RuntimeSource for Source {
     }
 
     fn rules_of(&self, question: &RulesQuestion) -> Option<BoxFuture<'static, RulesReply>> {
-        let (policy, question) = (Arc::clone(&self.0), question.clone());
+        let policy = Arc::clone(&self.0);
+        let question = question.clone();
         policy
             .is_on
             .then(|| Box::pin(async move { policy.answer(question).await }) as _)

@@ -15,7 +15,7 @@ use crate::endpoint::{Admission, Admitted, Candidate, pod_name};
 use crate::policy::enforcer::{Enforcer, RuleSource as _};
 
 /// How long a new pod waits for the watches. The kubelet tries again after a refusal.
-const PATIENCE: Duration = Duration::from_secs(10);
+const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_PERIOD: Duration = Duration::from_millis(25);
 
 enum Attempt {
@@ -41,17 +41,20 @@ impl Admission for Policies {
                     .filter_map(Cidr::ipv4)
                     .collect(),
             };
-            let deadline = clock::now() + PATIENCE;
+
+            let deadline = clock::now() + ADMISSION_TIMEOUT;
             loop {
                 // This is read before the turn takes the changes, so those are at least as new.
                 let is_live = self.service.inbox().is_live(clock::now());
-                let (id, own) = (id.to_string(), interface.clone());
+                let id = id.to_string();
+                let own = interface.clone();
                 let is_last = clock::now() >= deadline;
                 let attempt = self
                     .service
                     .turn(move |enforcer| attempt(enforcer, id, own, is_live, is_last))
                     .await;
                 self.service.wake();
+
                 match attempt {
                     Attempt::Loaded { is_isolated: false } => return Ok(Vec::new()),
                     Attempt::Loaded { is_isolated: true } => break,
@@ -63,6 +66,7 @@ impl Admission for Policies {
                 }
                 sleep(POLL_PERIOD).await;
             }
+
             Ok(interface
                 .addresses
                 .iter()
@@ -77,6 +81,7 @@ impl Admission for Policies {
     }
 }
 
+/// Tries once to load the rules with a new pod. `is_live` says that the watches are up to date.
 fn attempt(
     enforcer: &mut Enforcer<PodRules>,
     id: String,
@@ -100,10 +105,12 @@ fn attempt(
             return Attempt::TooEarly("the API server cannot be watched; see 'weft status'");
         }
     }
+
     enforcer.source.add(id.clone(), interface);
     if !enforcer.enforce_now() {
         return Attempt::TooEarly("another program keeps changing the rules");
     }
+
     let view = enforcer.source.view();
     let is_isolated = view
         .pods

@@ -74,15 +74,18 @@ impl<R: Resource> Feed<R> {
             (_, true) => Some((now + CATCH_UP, None)),
             (live, false) => live.map(|(since, until)| (since, until.or(Some(now + RENEWAL)))),
         };
-        let (changes, before) = (watch.take_changes(), self.count);
+
+        let changes = watch.take_changes();
+        let previous_count = self.count;
         self.count = watch.items().map(BTreeMap::len);
-        let has_news = !changes.is_empty() || self.count != before;
+        let has_changed = !changes.is_empty() || self.count != previous_count;
+
         if self.changes.is_empty() {
             self.changes = changes;
         } else {
             self.changes.extend(changes);
         }
-        has_news
+        has_changed
     }
 
     fn has_not_ended(&self, now: Instant) -> bool {
@@ -105,11 +108,13 @@ impl Inbox {
         self.was_listed |= counts.iter().all(Option::is_some)
             && self.has_nodes
             && (self.has_other_pods() || !self.has_policies());
+
         let mut other_pods = std::mem::take(&mut self.unwatched);
         if self.has_other_pods() {
             other_pods = std::mem::take(&mut self.other_pods.changes);
             self.forgets_other_pods |= std::mem::take(&mut self.has_unwatched);
         }
+
         Mail {
             own_pods: std::mem::take(&mut self.own_pods.changes),
             other_pods,
@@ -122,7 +127,8 @@ impl Inbox {
     }
 
     pub(crate) fn set_nodes(&mut self, nodes: BTreeMap<String, NodeAddresses>) {
-        (self.nodes, self.has_nodes) = (Some(nodes), true);
+        self.nodes = Some(nodes);
+        self.has_nodes = true;
     }
 
     /// Adds a pod of another node until those have been listed. No watch would report the loss of its address, so it has that
@@ -136,9 +142,10 @@ impl Inbox {
         }
     }
 
-    /// Takes the end of the watch of other nodes' pods.
+    /// Records that the watch of other nodes' pods has ended.
     pub(crate) fn forget_other_pods(&mut self) {
-        (self.other_pods, self.forgets_other_pods) = (Feed::default(), true);
+        self.other_pods = Feed::default();
+        self.forgets_other_pods = true;
     }
 
     pub(crate) const fn has_other_pods(&self) -> bool {

@@ -16,7 +16,7 @@ use crate::base::sync::locked;
 use crate::base::{clock, task};
 use crate::cluster::driver::Handle;
 
-/// The pause between two rounds of questions.
+/// The pause between two rounds of queries.
 const ROUND_PAUSE: Duration = Duration::from_millis(250);
 const REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 /// The length limit of a namespace, a name and a UID together.
@@ -27,8 +27,8 @@ impl Policies {
     pub(crate) fn pods_at(&self, addresses: &[Ipv4Addr]) -> Option<Vec<PodAddress>> {
         let view = self.service.view();
         let found = view.pods.values().flat_map(|pod| {
-            let own = pod.interface.addresses.iter().map(|it| it.address());
-            own.filter(|it| addresses.contains(it))
+            let own = pod.interface.addresses.iter().map(|cidr| cidr.address());
+            own.filter(|address| addresses.contains(address))
                 .filter_map(|address| {
                     let PodName {
                         namespace,
@@ -61,6 +61,7 @@ impl Policies {
                 self.has_lookups.notified().await;
                 continue;
             }
+
             let round = locked(&self.lookups).take_round(clock::now());
             let questions = by_owner(&driver, &round).await.into_iter();
             join_all(questions.map(|(peer, addresses)| self.ask(&driver, peer, addresses))).await;
@@ -78,12 +79,14 @@ impl Policies {
         let missing = self.service.turn(|enforcer| {
             let names = addresses
                 .into_iter()
-                .filter_map(|it| enforcer.source.compiler.missing_pod(it));
+                .filter_map(|address| enforcer.source.compiler.missing_pod(address));
             Vec::from_iter(names.map(PodName::to_string))
         });
+
         for name in missing.await {
-            let pods = self.find(&name).await.into_iter().flatten();
-            pods.for_each(|pod| self.service.inbox().add_unwatched(pod));
+            for pod in self.find(&name).await.into_iter().flatten() {
+                self.service.inbox().add_unwatched(pod);
+            }
             self.service.wake();
         }
     }
@@ -97,35 +100,40 @@ impl Policies {
     }
 
     async fn ask(self: &Arc<Self>, driver: &Handle, peer: PeerName, addresses: Vec<Ipv4Addr>) {
-        let (asked, query) = (clock::now(), Query::Pods(addresses.clone()));
+        let asked_at = clock::now();
+        let query = Query::Pods(addresses.clone());
         let reply = timeout(REPLY_TIMEOUT, driver.query(peer, query)).await;
         let reply = reply
             .ok()
             .flatten()
             .map(serde_json::from_value::<Vec<PodAddress>>);
         let Some(Ok(mut pods)) = reply else { return };
-        pods.retain(|it| it.namespace.len() + it.name.len() + it.uid.len() <= NAMES_BYTES_MAX);
+
+        pods.retain(|pod| pod.namespace.len() + pod.name.len() + pod.uid.len() <= NAMES_BYTES_MAX);
         for address in addresses {
-            let pod = pods.iter().find(|it| it.address == address).cloned();
-            let name = pod.map(|it| PodName {
-                namespace: it.namespace,
-                name: it.name,
-                uid: Some(it.uid),
+            let pod = pods.iter().find(|pod| pod.address == address).cloned();
+            let name = pod.map(|pod| PodName {
+                namespace: pod.namespace,
+                name: pod.name,
+                uid: Some(pod.uid),
             });
-            locked(&self.lookups).handle_answer(address, name, asked);
+            locked(&self.lookups).handle_answer(address, name, asked_at);
         }
         self.apply_answers().await;
     }
 
     /// Gives the enforcer the answers that still hold.
     async fn apply_answers(self: &Arc<Self>) {
-        let own = Arc::clone(self);
+        let this = Arc::clone(self);
         self.service
             .turn(move |enforcer| {
-                let mut lookups = locked(&own.lookups);
-                lookups.retain(|it| enforcer.source.compiler.needs_lookup(it), clock::now());
+                let mut lookups = locked(&this.lookups);
+                lookups.retain(
+                    |address| enforcer.source.compiler.needs_lookup(address),
+                    clock::now(),
+                );
                 if enforcer.source.set_reported(lookups.answers()) {
-                    own.service.wake();
+                    this.service.wake();
                 }
             })
             .await;
@@ -142,13 +150,14 @@ async fn by_owner(driver: &Handle, addresses: &[Ipv4Addr]) -> BTreeMap<PeerName,
         return groups;
     };
     let node = task::run_blocking(move || snapshot.own_status(clock::now())).await;
+
     for &address in addresses {
         let mut ring = node
             .ipam
             .iter()
             .flat_map(|ipam| ipam.entries.iter().flatten());
         let owner = ring.find(|entry| address.to_bits().wrapping_sub(entry.token) < entry.size);
-        if let Some(owner) = owner.filter(|it| it.peer != node.mesh.name) {
+        if let Some(owner) = owner.filter(|entry| entry.peer != node.mesh.name) {
             groups.entry(owner.peer).or_default().push(address);
         }
     }

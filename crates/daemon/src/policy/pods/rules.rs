@@ -22,7 +22,7 @@ pub(super) struct View {
     pub(super) counts: Counts,
     /// The pods by their endpoints.
     pub(super) pods: BTreeMap<String, LocalPod>,
-    /// What the API server has said about those.
+    /// The API server's objects of those pods.
     pub(super) objects: BTreeMap<String, Arc<policy::Pod>>,
     pub(super) problems: BTreeMap<String, String>,
     /// How many policies have become problems since the start.
@@ -67,7 +67,9 @@ impl PodRules {
         for (id, interface) in found {
             self.interfaces.insert(id.clone(), interface.clone());
             if was_enforced {
-                let isolation = Direction::BOTH.map(|it| (it, Vec::new())).into();
+                let isolation = Direction::BOTH
+                    .map(|direction| (direction, Vec::new()))
+                    .into();
                 pods.entry(id).or_insert(LocalPod {
                     interface,
                     is_known: false,
@@ -77,6 +79,7 @@ impl PodRules {
                 });
             }
         }
+
         self.interfaces.extend(
             pods.iter()
                 .map(|(id, pod)| (id.clone(), pod.interface.clone())),
@@ -106,7 +109,7 @@ impl PodRules {
         let is_reused = |cidr: &wire::Ipv4Cidr| {
             new.addresses
                 .iter()
-                .any(|it| it.address() == cidr.address())
+                .any(|other| other.address() == cidr.address())
         };
         self.interfaces
             .retain(|_, old| old.port != new.port && !old.addresses.iter().any(is_reused));
@@ -130,7 +133,9 @@ impl PodRules {
                 "the rules of network policy are lost; isolated pods stay closed until the API server answers"
             );
         }
-        view.pods.values_mut().for_each(|pod| pod.is_known = false);
+        for pod in view.pods.values_mut() {
+            pod.is_known = false;
+        }
         policy::closed(
             self.compiler.settings(),
             view.pods.values(),
@@ -148,6 +153,7 @@ impl PodRules {
             .collect();
         self.saved.write(&compiled.pods);
         self.vacated.extend(compiled.vacated);
+
         let old = &self.view;
         let new_problems = compiled
             .problems
@@ -191,23 +197,26 @@ impl RuleSource for PodRules {
     ) {
         self.is_stale |= own_pods.len() + other_pods.len() + namespaces.len() + policies.len() > 0;
         self.is_stale |= forgets_other_pods || nodes.is_some();
+
         if let Some(nodes) = nodes {
             self.compiler.set_nodes(nodes);
         }
         if forgets_other_pods {
             self.compiler.forget_other_pods();
         }
+
         self.is_listed = is_listed;
-        namespaces
-            .into_iter()
-            .for_each(|(name, labels)| self.compiler.set_namespace(&name, labels));
-        for (is_local, pods) in [(true, own_pods), (false, other_pods)] {
-            pods.into_iter()
-                .for_each(|(key, pod)| self.compiler.set_pod_among(is_local, &key, pod));
+        for (name, labels) in namespaces {
+            self.compiler.set_namespace(&name, labels);
         }
-        policies
-            .into_iter()
-            .for_each(|(key, policy)| self.compiler.set_policy(&key, policy));
+        for (is_local, pods) in [(true, own_pods), (false, other_pods)] {
+            for (key, pod) in pods {
+                self.compiler.set_pod_among(is_local, &key, pod);
+            }
+        }
+        for (key, policy) in policies {
+            self.compiler.set_policy(&key, policy);
+        }
     }
 
     fn view(&self) -> Arc<View> {
@@ -228,13 +237,14 @@ impl RuleSource for PodRules {
         if !self.view.is_compiled {
             return None;
         }
-        let of_node = Netlink::open().ok()?.all_addresses().ok()?;
-        let of_node = BTreeSet::from_iter(of_node.into_iter().map(|(_, cidr)| cidr.address()));
+        let node_addresses = Netlink::open().ok()?.all_addresses().ok()?;
+        let node_addresses =
+            BTreeSet::from_iter(node_addresses.into_iter().map(|(_, cidr)| cidr.address()));
 
         Some(Box::new(move |connection: Connection| {
             // No policy separates a pod from its own node.
             let ends = [connection.client, connection.server];
-            !ends.iter().any(|address| of_node.contains(address))
+            !ends.iter().any(|address| node_addresses.contains(address))
                 && self
                     .compiler
                     .forbids(ends, connection.protocol, connection.port)

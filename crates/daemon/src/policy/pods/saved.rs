@@ -66,11 +66,13 @@ impl Saved {
         if self.written.as_ref() == Some(pods) {
             return;
         }
+
         let records = pods.iter().map(|(id, pod)| (id.clone(), Record::of(pod)));
         let text = api::json::compact(&File {
             version: VERSION,
             pods: records.collect(),
         });
+
         let fresh = self.path.with_added_extension("new");
         if let Err(error) =
             std::fs::write(&fresh, text).and_then(|()| std::fs::rename(&fresh, &self.path))
@@ -105,8 +107,9 @@ impl Record {
                     .collect(),
             )
         };
+
         Self {
-            pod: name.map(|it| (it.namespace, it.name, it.uid)),
+            pod: name.map(|name| (name.namespace, name.name, name.uid)),
             port,
             mac: mac.map(|mac| mac.to_string()),
             addresses: addresses.iter().map(ToString::to_string).collect(),
@@ -114,7 +117,7 @@ impl Record {
             exempt: pod.is_exempt,
             ingress: policies(Direction::Ingress),
             egress: policies(Direction::Egress),
-            audited: Direction::BOTH.map(|it| pod.audited.contains(&it)),
+            audited: Direction::BOTH.map(|direction| pod.audited.contains(&direction)),
         }
     }
 
@@ -135,7 +138,7 @@ impl Record {
                 addresses: self
                     .addresses
                     .iter()
-                    .map(|it| it.parse().ok())
+                    .map(|text| text.parse().ok())
                     .collect::<Option<_>>()?,
             },
             is_known: self.known,
@@ -143,7 +146,7 @@ impl Record {
             audited: Direction::BOTH
                 .into_iter()
                 .zip(self.audited)
-                .filter_map(|it| it.1.then_some(it.0))
+                .filter_map(|(direction, is_audited)| is_audited.then_some(direction))
                 .collect(),
             isolation: isolation
                 .into_iter()

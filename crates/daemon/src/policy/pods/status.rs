@@ -18,11 +18,12 @@ pub(in crate::policy) fn status(policies: &Policies) -> v1::Status {
     let mut pods = Vec::from_iter(
         view.pods
             .values()
-            .map(|it| pod(it, policies.settings.families)),
+            .map(|local| pod(local, policies.settings.families)),
     );
     pods.sort_by(|a, b| a.name.cmp(&b.name));
     let own_pods_only = !policies.service.inbox().has_other_pods();
     let problems = view.problems.clone().into_iter();
+
     v1::Status {
         current: policies.is_current(),
         error: failure(&loaded),
@@ -45,7 +46,7 @@ fn pod(pod: &LocalPod, families: wire::IpFamilies) -> v1::Pod {
     let addresses = families.addresses(&pod.interface.addresses).into_iter();
     v1::Pod {
         name: pod.name(),
-        addresses: addresses.map(|it| it.address().to_string()).collect(),
+        addresses: addresses.map(|cidr| cidr.address().to_string()).collect(),
         known: pod.is_known,
         exempt: pod.is_exempt,
         ingress: pod.isolation.get(&Direction::Ingress).cloned(),
@@ -60,21 +61,23 @@ pub(crate) async fn explanation(
     [from, to]: [String; 2],
     port: Option<String>,
 ) -> Result<Json<v1::Explanation>, Refusal> {
-    let (one, other) = tokio::join!(policies.find(&from), policies.find(&to));
-    let failure = one.as_ref().and(other.as_ref()).err().cloned();
-    let more = Vec::from_iter([one, other].into_iter().flatten().flatten());
+    let (sources, destinations) = tokio::join!(policies.find(&from), policies.find(&to));
+    let failure = sources.as_ref().and(destinations.as_ref()).err().cloned();
+    let fetched_pods = Vec::from_iter([sources, destinations].into_iter().flatten().flatten());
+
     let answer = policies.service.turn(move |enforcer| {
         let explain = || {
             enforcer
                 .source
                 .compiler
-                .explain_with(&more, &from, &to, port.as_deref())
+                .explain_with(&fetched_pods, &from, &to, port.as_deref())
         };
         enforcer.source.view().is_compiled.then(explain)
     });
     let answer = answer.await.ok_or_else(|| {
         Refusal::unavailable("the daemon has not received the pods and policies from the API server yet; see 'weft status'")
     });
+
     let is_complete = failure.is_none();
     let answer =
         answer?.map_err(|why| failure.map_or_else(|| Refusal::bad(why), Refusal::unavailable))?;
@@ -98,11 +101,11 @@ fn end(
         is_audited,
     }: Side,
 ) -> v1::End {
-    let findings = policies.into_iter().map(|it| v1::Finding {
-        policy: it.policy,
-        allows: it.allows,
-        ports: it.ports,
-        problem: it.problem,
+    let findings = policies.into_iter().map(|finding| v1::Finding {
+        policy: finding.policy,
+        allows: finding.allows,
+        ports: finding.ports,
+        problem: finding.problem,
     });
     v1::End {
         pod,

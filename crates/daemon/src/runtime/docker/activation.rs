@@ -18,11 +18,11 @@ const RUNNING_VALID: Duration = Duration::from_millis(100);
 #[derive(Debug, Clone)]
 pub(crate) struct EngineSocket {
     path: PathBuf,
-    known: Arc<Mutex<Known>>,
+    cache: Arc<Mutex<ServiceCache>>,
 }
 
 #[derive(Debug, Default)]
-struct Known {
+struct ServiceCache {
     /// The inode and change time of the socket for which `service` was looked up.
     file: Option<(u64, i64)>,
     /// The service that a connection would start.
@@ -34,7 +34,7 @@ impl EngineSocket {
     pub(crate) fn new(path: PathBuf) -> Self {
         Self {
             path,
-            known: Arc::default(),
+            cache: Arc::default(),
         }
     }
 
@@ -58,24 +58,25 @@ impl EngineSocket {
     }
 
     fn stopped_service(&self) -> io::Result<Option<String>> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let metadata = std::fs::metadata(&self.path)?;
         let file = Some((metadata.ino(), metadata.ctime()));
-        if known.file != file {
-            *known = Known {
+        if cache.file != file {
+            *cache = ServiceCache {
                 file,
                 service: systemd::activated_service(&self.path)?,
                 running_at: None,
             };
         }
-        let is_recent = known
+
+        let is_recent = cache
             .running_at
             .is_some_and(|at| clock::now() - at < RUNNING_VALID);
-        if let Some(service) = known.service.clone().filter(|_| !is_recent) {
+        if let Some(service) = cache.service.clone().filter(|_| !is_recent) {
             if systemd::is_stopped(&service)? {
                 return Ok(Some(service));
             }
-            known.running_at = Some(clock::now());
+            cache.running_at = Some(clock::now());
         }
         Ok(None)
     }

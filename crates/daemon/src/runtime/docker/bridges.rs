@@ -26,14 +26,15 @@ impl Bridges {
 impl BridgeSource for Bridges {
     fn bridges(
         &mut self,
-        of_host: HostBridges,
+        host_bridges: HostBridges,
     ) -> Pin<Box<dyn Future<Output = BTreeSet<String>> + Send + '_>> {
         Box::pin(async {
-            let present = Some(of_host);
+            let present = Some(host_bridges);
             if present != self.seen
                 && let Ok(named) = self.docker.bridges().await
             {
-                (self.seen, self.named) = (present, named);
+                self.seen = present;
+                self.named = named;
             }
             self.named.clone()
         })

@@ -42,16 +42,16 @@ const BODY_BYTES_MAX: usize = 16 << 20;
 #[derive(Debug, Clone)]
 pub(crate) struct Docker {
     address: String,
-    place: Place,
+    transport: Transport,
     /// Whether a call may start a socket-activated Engine that systemd has stopped.
     may_activate: bool,
     tasks: Tasks,
-    known: Arc<Mutex<Option<Known>>>,
+    known: Arc<Mutex<Option<EngineInfo>>>,
 }
 
 /// Cached properties of the Engine.
 #[derive(Debug, Clone, Copy)]
-struct Known {
+struct EngineInfo {
     /// The negotiated API version.
     version: Version,
     /// The result of [`Docker::maps_users`], after its first call.
@@ -62,7 +62,7 @@ struct Known {
 pub(crate) type Version = (u32, u32);
 
 #[derive(Debug, Clone)]
-enum Place {
+enum Transport {
     Unix(EngineSocket),
     Tcp(String),
 }
@@ -149,7 +149,7 @@ pub(crate) struct Listed {
 const BRIDGE_NAME: &str = "com.docker.network.bridge.name";
 
 #[derive(Deserialize)]
-struct Complaint {
+struct ErrorBody {
     message: String,
 }
 
@@ -157,10 +157,10 @@ impl Docker {
     /// Creates a client for the Engine at `unix:///path`, `/path` or `tcp://host:port`.
     pub(crate) fn new(address: &str, tasks: Tasks) -> Result<Self, DockerError> {
         let bad = || DockerError::Address(address.to_owned());
-        let place = if let Some(path) = address.strip_prefix("unix://") {
-            Place::Unix(EngineSocket::new(path.into()))
+        let transport = if let Some(path) = address.strip_prefix("unix://") {
+            Transport::Unix(EngineSocket::new(path.into()))
         } else if address.starts_with('/') {
-            Place::Unix(EngineSocket::new(address.into()))
+            Transport::Unix(EngineSocket::new(address.into()))
         } else if let Some(host) = address.strip_prefix("tcp://") {
             let host = host.trim_end_matches('/');
             if host.is_empty() {
@@ -171,13 +171,14 @@ impl Docker {
             } else {
                 format!("{host}:2375")
             };
-            Place::Tcp(with_port)
+            Transport::Tcp(with_port)
         } else {
             return Err(bad());
         };
+
         Ok(Self {
             address: address.to_owned(),
-            place,
+            transport,
             may_activate: false,
             tasks,
             known: Arc::default(),
@@ -226,7 +227,7 @@ impl Docker {
             return Err(unknown());
         }
         let (status, body) = self.call(&format!("containers/{container}/json")).await?;
-        told(status, body, unknown)
+        body_or_error(status, body, unknown)
     }
 
     /// Returns the Engine's description of an image, as JSON.
@@ -270,7 +271,7 @@ impl Docker {
             return Err(unknown());
         }
         let (status, body) = self.call(&format!("images/{image}/json{query}")).await?;
-        told(status, body, unknown)
+        body_or_error(status, body, unknown)
     }
 
     /// Returns the Engine's description of a network, as JSON.
@@ -280,7 +281,7 @@ impl Docker {
             return Err(unknown());
         }
         let (status, body) = self.call(&format!("networks/{network}")).await?;
-        told(status, body, unknown)
+        body_or_error(status, body, unknown)
     }
 
     /// Creates a network from its JSON description.
@@ -304,8 +305,8 @@ impl Docker {
     async fn post(&self, path: &str, request: Vec<u8>) -> Result<(), DockerError> {
         let path = versioned(self.negotiate().await?, path);
         let (status, body) = self.send(Method::POST, &path, request).await?;
-        let unknown = || DockerError::Refused(complaint(&body));
-        told(status, body.clone(), unknown).map(drop)
+        let unknown = || DockerError::Refused(error_message(&body));
+        body_or_error(status, body.clone(), unknown).map(drop)
     }
 
     /// Removes a network that no container uses.
@@ -316,7 +317,7 @@ impl Docker {
         }
         let path = versioned(self.negotiate().await?, &format!("networks/{network}"));
         let (status, body) = self.fetch(Method::DELETE, &path).await?;
-        told(status, body, unknown).map(drop)
+        body_or_error(status, body, unknown).map(drop)
     }
 
     /// Kills a container as `docker kill` does, so that it is not restarted.
@@ -325,6 +326,7 @@ impl Docker {
         if !is_reference(container) {
             return Err(unknown());
         }
+
         let path = versioned(
             self.negotiate().await?,
             &format!("containers/{container}/kill"),
@@ -334,21 +336,22 @@ impl Docker {
         if status == 409 {
             return Ok(());
         }
-        told(status, body, unknown).map(drop)
+        body_or_error(status, body, unknown).map(drop)
     }
 
     /// Opens a raw connection to the Engine, for a caller that speaks HTTP itself.
     pub(crate) async fn connect(&self) -> Result<Halves, DockerError> {
         let failed = |error: std::io::Error| self.unreachable(crate::cluster::links::words(&error));
-        Ok(match &self.place {
-            Place::Unix(socket) => {
+        Ok(match &self.transport {
+            Transport::Unix(socket) => {
                 let stream =
-                    self.in_time(async { self.connect_unix(socket).await.map_err(failed) });
+                    self.with_timeout(async { self.connect_unix(socket).await.map_err(failed) });
                 let (reader, writer) = stream.await?.into_split();
                 (Box::new(reader), Box::new(writer))
             }
-            Place::Tcp(host) => {
-                let stream = self.in_time(async { TcpStream::connect(host).await.map_err(failed) });
+            Transport::Tcp(host) => {
+                let stream =
+                    self.with_timeout(async { TcpStream::connect(host).await.map_err(failed) });
                 let stream = stream.await?;
                 // Nagle's algorithm would delay writes that the client has already sent.
                 let _ = stream.set_nodelay(true);
@@ -368,9 +371,9 @@ impl Docker {
 
     /// Returns the Engine's Unix socket; `None` for TCP.
     pub(crate) fn socket(&self) -> Option<&EngineSocket> {
-        match &self.place {
-            Place::Unix(socket) => Some(socket),
-            Place::Tcp(_) => None,
+        match &self.transport {
+            Transport::Unix(socket) => Some(socket),
+            Transport::Tcp(_) => None,
         }
     }
 
@@ -413,7 +416,7 @@ impl Docker {
     async fn list<T: DeserializeOwned>(&self, path: &str) -> Result<Vec<T>, DockerError> {
         let (status, body) = self.call(path).await?;
         if status != 200 {
-            return Err(DockerError::Refused(complaint(&body)));
+            return Err(DockerError::Refused(error_message(&body)));
         }
         Ok(serde_json::from_slice(&body)?)
     }
@@ -440,11 +443,12 @@ impl Docker {
             // The Engine may have been replaced.
             *self.known() = None;
         }
+
         let version = self.negotiate().await?;
         self.fetch(Method::GET, &versioned(version, path)).await
     }
 
-    fn known(&self) -> MutexGuard<'_, Option<Known>> {
+    fn known(&self) -> MutexGuard<'_, Option<EngineInfo>> {
         self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -455,10 +459,12 @@ impl Docker {
         if let Some(maps_users) = known {
             return maps_users;
         }
+
         // A 4xx response is cached too, because a later request would also be refused.
         let Ok((200 | 400..500, body)) = self.call("info").await else {
             return false;
         };
+
         let info = serde_json::from_slice::<Info>(&body);
         let options = info.map(|info| info.security_options);
         let options = options.ok().flatten().unwrap_or_default();
@@ -466,6 +472,7 @@ impl Docker {
             let mut parts = option.split(',');
             parts.any(|part| matches!(part, "name=userns" | "name=rootless"))
         });
+
         if let Some(known) = &mut *self.known() {
             known.maps_users = Some(maps_users);
         }
@@ -494,7 +501,7 @@ impl Docker {
     /// Negotiates and caches the newest API version that both sides support.
     async fn negotiate(&self) -> Result<Version, DockerError> {
         let version = self.newest().await?.min(VERSION_MAX);
-        *self.known() = Some(Known {
+        *self.known() = Some(EngineInfo {
             version,
             maps_users: None,
         });
@@ -505,19 +512,20 @@ impl Docker {
     pub(crate) async fn newest(&self) -> Result<Version, DockerError> {
         let (status, body) = self.fetch(Method::GET, "/version").await?;
         if status != 200 {
-            return Err(DockerError::Refused(complaint(&body)));
+            return Err(DockerError::Refused(error_message(&body)));
         }
+
         let text = serde_json::from_slice::<Versions>(&body)
             .map_err(|error| DockerError::Refused(error.to_string()))?
             .api_version;
-        let theirs = text
+        let engine_version = text
             .split_once('.')
             .and_then(|(major, minor)| Some((major.parse().ok()?, minor.parse().ok()?)))
             .unwrap_or(VERSION_MIN);
-        if theirs < VERSION_MIN {
+        if engine_version < VERSION_MIN {
             return Err(DockerError::TooOld(text));
         }
-        Ok(theirs)
+        Ok(engine_version)
     }
 
     async fn fetch(&self, method: Method, path: &str) -> Result<(u16, Bytes), DockerError> {
@@ -541,10 +549,10 @@ impl Docker {
                 .to_bytes();
             Ok((status, body))
         };
-        self.in_time(call).await
+        self.with_timeout(call).await
     }
 
-    async fn in_time<T>(
+    async fn with_timeout<T>(
         &self,
         call: impl Future<Output = Result<T, DockerError>>,
     ) -> Result<T, DockerError> {
@@ -569,12 +577,12 @@ impl Docker {
         body: Vec<u8>,
     ) -> Result<(Response<Incoming>, Task), DockerError> {
         let failed = |error: std::io::Error| self.unreachable(crate::cluster::links::words(&error));
-        let answer = match &self.place {
-            Place::Unix(socket) => {
+        let answer = match &self.transport {
+            Transport::Unix(socket) => {
                 let stream = self.connect_unix(socket).await.map_err(failed)?;
                 self.exchange(stream, method, path, body).await
             }
-            Place::Tcp(host) => {
+            Transport::Tcp(host) => {
                 let stream = TcpStream::connect(host).await.map_err(failed)?;
                 self.exchange(stream, method, path, body).await
             }
@@ -598,6 +606,7 @@ impl Docker {
             // A connection error is reported through the request.
             let _ = connection.await;
         });
+
         let request = Request::builder()
             .method(method)
             .uri(path)
@@ -611,7 +620,7 @@ impl Docker {
 }
 
 /// Returns the body of a successful response, and otherwise the error for its status.
-fn told(
+fn body_or_error(
     status: u16,
     body: Bytes,
     unknown: impl FnOnce() -> DockerError,
@@ -619,7 +628,7 @@ fn told(
     match status {
         200..=299 => Ok(body),
         404 => Err(unknown()),
-        _ => Err(DockerError::Refused(complaint(&body))),
+        _ => Err(DockerError::Refused(error_message(&body))),
     }
 }
 
@@ -636,9 +645,9 @@ fn is_reference(text: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || "_.-".contains(c))
 }
 
-fn complaint(body: &[u8]) -> String {
-    match serde_json::from_slice::<Complaint>(body) {
-        Ok(complaint) => complaint.message,
+fn error_message(body: &[u8]) -> String {
+    match serde_json::from_slice::<ErrorBody>(body) {
+        Ok(error) => error.message,
         Err(_) => String::from_utf8_lossy(body).trim().to_owned(),
     }
 }

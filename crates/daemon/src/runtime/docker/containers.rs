@@ -31,17 +31,20 @@ pub(super) struct Containers {
 impl Containers {
     /// Returns the DNS names of a container's endpoint in a Docker network, or else of the interface that Weft attaches.
     pub(super) fn names(&self, container: &Described, endpoint: Option<&Endpoint>) -> OwnNames {
-        let (domain, naming) = (&self.domain, self.naming.as_ref());
+        let domain = &self.domain;
+        let naming = self.naming.as_ref();
         let mut hostnames = match endpoint {
             _ if container.listed_service().is_some() => Vec::new(),
             Some(endpoint) => container.endpoint_names(endpoint, domain, naming),
             None => container.interface_names(domain, naming),
         };
+
         // The interface that Weft attaches stands for the container in all its other networks.
         let endpoints = endpoint.map_or(&container.endpoints[..], std::slice::from_ref);
         let mut in_project = container.project_names(endpoints, domain);
         in_project.retain(|name| !hostnames.contains(name));
         hostnames.extend(in_project);
+
         // Withheld names count only on an address that has another name, so a hook keeps its random one.
         if let Some(service) = container.service.as_ref().filter(|_| container.is_hook) {
             hostnames = vec![service.qualify(&container.name, domain)];

@@ -9,14 +9,14 @@ use report::health::{Condition, Kind};
 use crate::base::clock;
 use crate::base::sync::locked;
 
-/// How long the Engine may be away, as during its restart.
+/// How long the Engine may be unreachable, as during its restart, before that is reported.
 const AWAY_TIME_MAX: Duration = Duration::from_secs(15);
 
 #[derive(Default)]
 pub(super) struct Troubles {
     /// Since when the Engine has not answered. It is `None` on a host where it never has.
     engine_away_since: Mutex<Option<Instant>>,
-    /// The condition of each misplaced container, and whether Weft has stopped that.
+    /// The condition of each misplaced container, and whether Weft has stopped that container.
     pub(super) misplaced: Mutex<BTreeMap<String, (Condition, bool)>>,
     pub(super) ambiguous_names: Mutex<Vec<Condition>>,
 }

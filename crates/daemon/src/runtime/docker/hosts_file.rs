@@ -30,6 +30,7 @@ fn replace(container: &Container, addresses: &[Ipv4Addr]) -> io::Result<()> {
             "it is not in a container directory of Docker Engine",
         ));
     }
+
     // This file is bind-mounted into the container, which can write anything to it.
     let mut file = OpenOptions::new()
         .read(true)
@@ -39,12 +40,14 @@ fn replace(container: &Container, addresses: &[Ipv4Addr]) -> io::Result<()> {
     if !file.metadata()?.is_file() {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let mut written = Vec::new();
-    (&file).take(BYTES_MAX).read_to_end(&mut written)?;
-    let written = String::from_utf8_lossy(&written);
+
+    let mut old_text = Vec::new();
+    (&file).take(BYTES_MAX).read_to_end(&mut old_text)?;
+    let old_text = String::from_utf8_lossy(&old_text);
     let names = (container.host_name.as_str(), container.domain.as_str());
-    let text = hosts(names, addresses, &container.extra_hosts, &written)
-        + &link_lines(&container.links, &written);
+    let text = hosts(names, addresses, &container.extra_hosts, &old_text)
+        + &link_lines(&container.links, &old_text);
+
     // The file is changed in place, because the container would not see a replacement.
     io::Seek::rewind(&mut file)?;
     file.write_all(text.as_bytes())?;

@@ -33,7 +33,7 @@ use crate::runtime::context as runtime;
 use crate::runtime::docker::plugin_config::Offer;
 pub(super) use default_network::DefaultNetwork;
 pub(super) use drivers::Plugin;
-use drivers::{Complaint, NETWORKS};
+use drivers::{CallError, NETWORKS};
 
 /// The content type of the plugin protocol.
 const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1+json";
@@ -68,6 +68,7 @@ impl Bound {
                 sockets.push((bind(path).await?, kind));
             }
         }
+
         let offer = Arc::new(offer);
         Ok(Self {
             sockets,
@@ -100,6 +101,7 @@ impl Bound {
             is_engine_serving: false.into(),
             store: Arc::clone(store),
         });
+
         for (listener, kind) in self.sockets {
             let router = Router::new()
                 .fallback(post(answer))
@@ -115,6 +117,7 @@ impl Bound {
                 Some(Arc::clone(&context.commands)),
             ));
         }
+
         // A managed plugin has no access to the Engine's API.
         Ok((!plugin.offer.options.is_managed).then_some(plugin))
     }
@@ -137,7 +140,7 @@ async fn bind(path: &Path) -> anyhow::Result<Listener> {
 pub fn remove_stale(sockets: &[PathBuf]) {
     for socket in sockets {
         let is_socket =
-            std::fs::symlink_metadata(socket).is_ok_and(|there| there.file_type().is_socket());
+            std::fs::symlink_metadata(socket).is_ok_and(|file| file.file_type().is_socket());
         if is_socket && std::os::unix::net::UnixStream::connect(socket).is_err() {
             // Another process may have removed it.
             let _ = std::fs::remove_file(socket);
@@ -145,7 +148,8 @@ pub fn remove_stale(sockets: &[PathBuf]) {
     }
 }
 
-/// Leaves Docker Engine no idle connection on which its next call could meet a handover.
+/// Closes each connection after its response, so that Docker Engine keeps no idle one on which its next call could fail during a
+/// handover.
 async fn close_connection(response: Response) -> impl IntoResponse {
     ([(header::CONNECTION, "close")], response)
 }
@@ -159,11 +163,11 @@ async fn answer(
     let call = uri.path().trim_start_matches('/');
     let (status, text) = match plugin.call(kind, call, &body).await {
         Ok(answer) => (StatusCode::OK, answer.to_string()),
-        Err(Complaint::Unknown) => return StatusCode::NOT_FOUND.into_response(),
-        Err(Complaint::Malformed(error)) => {
+        Err(CallError::Unknown) => return StatusCode::NOT_FOUND.into_response(),
+        Err(CallError::Malformed(error)) => {
             return (StatusCode::BAD_REQUEST, error + "\n").into_response();
         }
-        Err(Complaint::Refused(error)) => {
+        Err(CallError::Refused(error)) => {
             tracing::warn!(
                 call,
                 error,

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// Longer than any upgrade of the Engine.
-const PATIENCE: Duration = Duration::from_secs(3600);
+const OUTAGE_MAX: Duration = Duration::from_secs(3600);
 
 /// Whether the Engine answers.
 #[derive(Debug, Default)]
@@ -11,7 +11,7 @@ pub(super) enum Outage {
     #[default]
     None,
     Since(Instant),
-    /// It has outlasted [`PATIENCE`].
+    /// It has outlasted [`OUTAGE_MAX`].
     Lasting,
 }
 
@@ -32,7 +32,7 @@ impl Outage {
                 *self = Self::Since(now);
                 Some(Consequence::Suspend)
             }
-            Self::Since(since) if now >= since + PATIENCE => {
+            Self::Since(since) if now >= since + OUTAGE_MAX => {
                 *self = Self::Lasting;
                 Some(Consequence::Release)
             }
@@ -52,7 +52,8 @@ mod tests {
 
     #[test]
     fn addresses_are_released_once_after_an_hour_without_any_answer() {
-        let (mut outage, start) = (Outage::default(), crate::base::clock::now());
+        let mut outage = Outage::default();
+        let start = crate::base::clock::now();
         let mut fail_at =
             |minutes: u64| outage.record_failure(start + Duration::from_secs(60 * minutes));
 
@@ -67,7 +68,7 @@ mod tests {
         );
         assert!(outage.end() && !outage.end());
         assert_eq!(
-            outage.record_failure(start + 2 * PATIENCE),
+            outage.record_failure(start + 2 * OUTAGE_MAX),
             Some(Consequence::Suspend)
         );
     }

@@ -39,6 +39,7 @@ pub(super) async fn confinement(
 ) -> Result<Confinement, DockerError> {
     let mut keys = labels_of(container);
     keys.retain(|_, _| container.is_from_proxy);
+
     // The proxy of an earlier release has let the image's labels through.
     let weakening = [UNBOUND, OTHER_NETWORKS];
     if weakening.iter().any(|key| keys.contains_key(*key)) {
@@ -123,49 +124,61 @@ impl Findings {
         needs_own_dns: impl Fn(&str, Keys) -> bool,
         dns: Option<&Dns>,
     ) {
-        let (name, mut found) = (printable(&container.name), Vec::new());
-        let mut ignored = |place: &str, keys: &Keys| {
-            let key = keys.keys().next().map(|key| printable(key));
-            let what = key.map(|key| format!("the container {name} has {key} as {place}"));
-            found.extend(
-                what.map(|what| Condition::new(Kind::PolicyLabelIgnored, what).about(&name)),
-            );
+        let name = printable(&container.name);
+        let mut found = Vec::new();
+        let mut report_ignored = |place: &str, keys: &Keys| {
+            if let Some(key) = keys.keys().next() {
+                let key = printable(key);
+                let what = format!("the container {name} has {key} as {place}");
+                found.push(Condition::new(Kind::PolicyLabelIgnored, what).about(&name));
+            }
         };
+
         if !container.is_from_proxy {
-            ignored(
+            report_ignored(
                 "a label, but the proxy has not attached it",
                 &labels_of(container),
             );
         }
+
         let mut is_screened = false;
         for endpoint in &container.endpoints {
             let mut keys = endpoint.options.clone().unwrap_or_default();
             keys.retain(|key, _| resembles_key(key));
-            if endpoint.address.parse().is_ok_and(|it| own.contains(&it)) {
+            if endpoint
+                .address
+                .parse()
+                .is_ok_and(|address| own.contains(&address))
+            {
                 is_screened |= needs_own_dns(&endpoint.network, keys);
             } else {
-                ignored("an option of a network that is not Weft's", &keys);
+                report_ignored("an option of a network that is not Weft's", &keys);
             }
         }
+
         if is_screened && uses_other_resolver(container, dns).await {
             let what = format!(
                 "the container {name} has egress rules, but Docker sends its DNS queries to another server than Weft's"
             );
             found.push(Condition::new(Kind::PolicyBypassed, what).about(&name));
         }
+
         let mut all = locked(&self.0);
         all.remove(&container.id);
-        all.extend((!found.is_empty()).then(|| (container.id.clone(), found)));
+        if !found.is_empty() {
+            all.insert(container.id.clone(), found);
+        }
     }
 }
 
 /// Docker's embedded resolver asks a server on the host's loopback interface from outside the container, where no rule applies.
 async fn uses_other_resolver(container: &Container, dns: Option<&Dns>) -> bool {
     let own = dns.map(Dns::addresses).unwrap_or_default();
-    let is_own = |text: &str| own.iter().any(|it| text.parse() == Ok(it.ip()));
+    let is_own = |text: &str| own.iter().any(|server| text.parse() == Ok(server.ip()));
     if !container.dns_servers.is_empty() {
-        return !container.dns_servers.iter().all(|it| is_own(it));
+        return !container.dns_servers.iter().all(|server| is_own(server));
     }
+
     // Docker Engine may have a default of its own, which versions from 26 on name in a comment. Earlier ones do not say.
     let path = std::path::PathBuf::from(&container.resolv_conf_path);
     let text =
@@ -173,6 +186,6 @@ async fn uses_other_resolver(container: &Container, dns: Option<&Dns>) -> bool {
     let text = String::from_utf8_lossy(&text.unwrap_or_default()).into_owned();
     let servers = text
         .lines()
-        .find_map(|it| it.strip_prefix("# ExtServers: ["));
+        .find_map(|line| line.strip_prefix("# ExtServers: ["));
     servers.is_some_and(|list| !list.trim_end_matches(']').split(' ').all(is_own))
 }

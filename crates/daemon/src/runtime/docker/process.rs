@@ -18,7 +18,9 @@ const PROCESSES_MAX: usize = 4;
 /// Returns the PID of a running container, unless that number means another process here, or none. An Engine in another
 /// PID namespace, or on another machine, reports its own numbers.
 pub(super) async fn visible_pid(container: &Container) -> Option<u32> {
-    let (pid, id) = (container.pid?, container.id.clone());
+    let pid = container.pid?;
+    let id = container.id.clone();
+
     // A rootless container may have no control group. Its `/etc/hostname` comes from a directory that is named by an id.
     let directory = Path::new(&container.hostname_path)
         .parent()

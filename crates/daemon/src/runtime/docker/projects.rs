@@ -187,9 +187,9 @@ impl Projects {
         }
 
         for (address, _) in locked(&self.scoped).extract_if(.., |_, owner| owner == id) {
-            self.dns
-                .iter()
-                .for_each(|dns| dns.set_scope(address.into(), Scope::Domain));
+            if let Some(dns) = &self.dns {
+                dns.set_scope(address.into(), Scope::Domain);
+            }
         }
     }
 
@@ -252,7 +252,8 @@ fn record_listing(listing: &Listing, store: &Store) -> BTreeMap<String, ListingT
 }
 
 fn find_ambiguous(names: &NamesSnapshot, local: &BTreeMap<String, String>) -> Vec<Condition> {
-    let (entries, suffix) = (names.entries(), format!(".{}", names.domain().folded()));
+    let entries = names.entries();
+    let suffix = format!(".{}", names.domain().folded());
     let mut by_container = BTreeMap::<&str, BTreeSet<&str>>::new();
     for entry in entries.iter().filter(|entry| entry.tombstone == 0) {
         let short = entry.hostname.folded().strip_suffix(&suffix);

@@ -84,6 +84,7 @@ impl Bound {
             docker,
             programs,
         } = self;
+
         let is_first_start = !programs.exist();
         programs.install(options.multicast_route)?;
         let foreign = Arc::new(Foreign {
@@ -94,6 +95,7 @@ impl Bound {
         if !foreign.directories.is_empty() {
             kept.push(tasks.spawn("wait programs", Arc::clone(&foreign).keep()));
         }
+
         let joins = Joins::new(context, docker.clone(), Arc::clone(&options), projects);
         let compose = Compose {
             projects: Arc::clone(projects),
@@ -108,6 +110,7 @@ impl Bound {
             joins.clone(),
             compose,
         );
+
         let proxy = Proxy {
             joins,
             sockets: sockets.files,
@@ -117,6 +120,7 @@ impl Bound {
             is_first_start,
         };
         proxy.follow_permissions();
+
         kept.extend(
             sockets
                 .access

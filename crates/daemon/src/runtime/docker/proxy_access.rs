@@ -107,9 +107,10 @@ impl Follower {
                 self.current
                     .send_replace(Access::Closed("Docker Engine has exited".to_owned()));
             }
+
             tokio::time::sleep(RETRY_PAUSE).await;
-            let access;
-            (access, self.engine) = inspect(self.socket.clone()).await;
+            let (access, engine) = inspect(self.socket.clone()).await;
+            self.engine = engine;
             // Each update closes the connections of clients.
             if !matches!(
                 (&*self.current.borrow(), &access),

@@ -144,6 +144,7 @@ impl Reconciler {
             },
             starting: Some(starting),
         };
+
         loop {
             if let Err(error) = self.follow_subscription(&mut state).await {
                 tracing::debug!(%error, "cannot follow Docker's events");
@@ -164,20 +165,23 @@ impl Reconciler {
         let events = docker.events().await?;
         // The list is taken after subscribing, so that no event falls between the two.
         let running = docker.running().await?;
+
         state.backoff = BACKOFF_MIN;
         state.outage.end();
         self.containers.troubles.set_engine_away(false);
-        self.proxy.iter().for_each(Proxy::follow_permissions);
+        if let Some(proxy) = &self.proxy {
+            proxy.follow_permissions();
+        }
         self.endpoints.gc().running(DOCKER, running.clone()).await;
         self.handle_list(running, state).await;
 
-        self.plugin
-            .iter()
-            .for_each(|plugin| plugin.set_engine_serving(true));
+        if let Some(plugin) = &self.plugin {
+            plugin.set_engine_serving(true);
+        }
         let outcome = self.follow_events(events, state).await;
-        self.plugin
-            .iter()
-            .for_each(|plugin| plugin.set_engine_serving(false));
+        if let Some(plugin) = &self.plugin {
+            plugin.set_engine_serving(false);
+        }
         self.containers.troubles.set_engine_away(true);
         outcome
     }
@@ -251,7 +255,8 @@ impl Reconciler {
         for id in &running {
             self.request_pass(id.clone(), state.cause, state.starting.clone());
         }
-        // The removal of one that Weft has stopped may have been missed.
+
+        // The removal of a container that Weft has stopped may have been missed.
         for id in self
             .projects
             .misplaced()
@@ -260,15 +265,22 @@ impl Reconciler {
         {
             self.request_pass(id, Cause::Change, None);
         }
-        self.plugin.iter().for_each(|plugin| plugin.request_pass());
+
+        if let Some(plugin) = &self.plugin {
+            plugin.request_pass();
+        }
         self.containers.findings.retain(|id| running.contains(id));
-        (state.running, state.cause, state.starting) = (running, Cause::Change, None);
+
+        state.running = running;
+        state.cause = Cause::Change;
+        state.starting = None;
     }
 
     async fn handle_event(self: &Arc<Self>, event: Event, running: &mut BTreeSet<String>) {
-        self.plugin
-            .iter()
-            .for_each(|plugin| plugin.handle_event(&event));
+        if let Some(plugin) = &self.plugin {
+            plugin.handle_event(&event);
+        }
+
         match event {
             Event::Started(id) => {
                 running.insert(id.clone());
@@ -305,7 +317,9 @@ impl Reconciler {
     async fn report(self: &Arc<Self>, id: String, event: LivenessEvent) {
         self.containers.signals.forget(&id);
         if event != LivenessEvent::Started {
-            self.proxy.iter().for_each(|proxy| proxy.forget(&id));
+            if let Some(proxy) = &self.proxy {
+                proxy.forget(&id);
+            }
             self.containers.findings.forget(&id);
             self.projects.forget(&id, event == LivenessEvent::Destroyed);
             // A pass in progress may still take it for running.
@@ -328,9 +342,14 @@ impl Reconciler {
         starting: Option<mpsc::Sender<()>>,
     ) {
         match self.passes().entry(id.clone()) {
-            Entry::Occupied(mut next) => return *next.get_mut() = Some(cause).max(*next.get()),
+            Entry::Occupied(mut next) => {
+                // The task that runs this container's passes takes the request.
+                *next.get_mut() = Some(cause).max(*next.get());
+                return;
+            }
             Entry::Vacant(next) => next.insert(Some(cause)),
         };
+
         let this = Arc::clone(self);
         self.tasks.detach("Docker container", async move {
             while let Some(cause) = this.next_pass(&id) {
@@ -342,9 +361,14 @@ impl Reconciler {
         });
     }
 
+    /// Takes the cause of a container's next pass. If none is wanted, the container's entry is removed.
     fn next_pass(&self, id: &str) -> Option<Cause> {
         let mut passes = self.passes();
-        passes.get_mut(id)?.take().or_else(|| passes.remove(id)?)
+        let cause = passes.get_mut(id)?.take();
+        if cause.is_none() {
+            passes.remove(id);
+        }
+        cause
     }
 
     /// Inspects a container, and tells the directory and its Compose project. Returns `None` unless it runs.
@@ -372,6 +396,7 @@ impl Reconciler {
         let Some(container) = self.inspect_running(id).await? else {
             return Ok(());
         };
+
         let findings = &self.containers.findings;
         if container.shares_network() {
             findings.check(&container, &[], |_, _| false, None).await;
@@ -383,6 +408,7 @@ impl Reconciler {
                 "the label {HEALTH_LABEL} has no effect: the container has no health check"
             );
         }
+
         if let Some(proxy) = &self.proxy {
             proxy.reconcile(&container, has_started).await;
         }
@@ -391,6 +417,7 @@ impl Reconciler {
         let pair_addresses = self.endpoints.pair_addresses(id);
         // Under network policy, a pair has its user before the start.
         let has_new_pair = has_named_pair || has_started && !pair_addresses.is_empty();
+
         let needs_own_dns = |network: &str, keys| {
             let plugin = self.plugin.as_ref();
             plugin.is_some_and(|plugin| plugin.needs_own_dns(network, keys))
@@ -403,6 +430,7 @@ impl Reconciler {
                 self.dns.as_ref(),
             )
             .await;
+
         let Some(pid) = process::visible_pid(&container).await else {
             return Ok(());
         };
@@ -418,6 +446,7 @@ impl Reconciler {
         {
             tracing::debug!(id, %error, "cannot announce the container's addresses");
         }
+
         // The refresh may have to wait for an attachment.
         drop(permit);
         let refresh = Refresh {
@@ -430,7 +459,7 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Takes IPv6 from a container that has turned it off. A network driver is not told of that wish, and Docker Engine turns
+    /// Disables IPv6 in a container that has turned it off. A network driver is not told of that setting, and Docker Engine turns
     /// IPv6 on again for the address that the driver gives.
     async fn keep_ipv6_off(&self, container: &Container) {
         let has_prefix = self.endpoints.families().configured.prefix().is_some();

@@ -28,7 +28,7 @@ const WATCHING_PODS: &str = "watch the addresses of the pods";
 const LOCAL_PERIOD: Duration = Duration::from_secs(5);
 const SERVICES_PERIOD: Duration = Duration::from_secs(600);
 /// How long kube-proxy may take to start, and to answer.
-const PROXY_PATIENCE: Duration = Duration::from_secs(15);
+const PROXY_START_TIME: Duration = Duration::from_secs(15);
 const PROXY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The size limit of kube-proxy's settings, which have about 2 kB.
 const PROXY_BYTES_MAX: u64 = 64 << 10;
@@ -52,7 +52,8 @@ impl Kubernetes {
     }
 
     pub(super) async fn check_proxy(self: Arc<Self>, bridge: String) {
-        let (began, mut settings) = (clock::now(), None);
+        let began = clock::now();
+        let mut settings = None;
         loop {
             let own = self
                 .nodes()
@@ -68,13 +69,14 @@ impl Kubernetes {
                     break;
                 }
             }
+
             // The rules of a kube-proxy that has stopped stay in force, so its last answer counts.
             let found = match &settings {
                 Some(settings) => {
                     let mut ranges = self.families.addresses(&[self.range]).into_iter();
                     ranges.find_map(|range| settings.hides_clients(range, &bridge))
                 }
-                None if clock::now() >= began + PROXY_PATIENCE => {
+                None if clock::now() >= began + PROXY_START_TIME => {
                     ranges::proxy_suspicion(&own, self.range)
                 }
                 None => None,
@@ -98,7 +100,8 @@ impl Kubernetes {
 
     /// Compares the addresses of this node's pods with the allocations. It has a watch of its own, because policy may be off.
     pub(super) async fn check_pods(self: Arc<Self>, endpoints: Endpoints) {
-        let (pods, never) = (Mutex::new(Vec::new()), Notify::new());
+        let pods = Mutex::new(Vec::new());
+        let never = Notify::new();
         let publish = |watch: &mut Watch<PodObject>, _| {
             if !watch.take_changes().is_empty() {
                 let all = watch.items().into_iter().flatten();
@@ -113,6 +116,7 @@ impl Kubernetes {
                 *locked(&self.limited_pods) = limited.map(|(key, _)| key.clone()).collect();
             }
         };
+
         let compare = async {
             let mut strays = Strays::default();
             while let Ok(holdings) = endpoints.ask(ipam::List).await {
@@ -120,13 +124,14 @@ impl Kubernetes {
                 for holding in holdings {
                     let source = ManagedId::parse(&holding.ident)
                         .map_or(Source::Foreign, |_| Source::Plugin);
-                    held.extend(holding.cidrs.iter().map(|it| (it.address(), source)));
+                    held.extend(holding.cidrs.iter().map(|cidr| (cidr.address(), source)));
                 }
                 let source = |address: Ipv4Addr| match held.get(&address) {
                     Some(source) => *source,
                     None if Cidr::from(self.range).contains(address.into()) => Source::Unknown,
                     None => Source::Foreign,
                 };
+
                 let mut known: Vec<(String, Ipv4Addr)> = locked(&pods).clone();
                 // A pod that was deleted unnoticed would look like a stray.
                 if locked(&self.api.failures).contains_key(WATCHING_PODS) {
@@ -139,6 +144,7 @@ impl Kubernetes {
                 sleep(LOCAL_PERIOD).await;
             }
         };
+
         let watch = kube::policy::pods_on(&self.options.node);
         tokio::join!(self.api.run(watch, WATCHING_PODS, &never, publish), compare);
     }

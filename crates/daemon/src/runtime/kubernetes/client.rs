@@ -110,7 +110,10 @@ impl Connection {
     ) -> anyhow::Result<()> {
         let (head, mut body) = response.into_parts();
         let encoding = head.headers.get(CONTENT_ENCODING);
-        let mut gzip = encoding.filter(|it| *it == "gzip").map(|_| Gzip::default());
+        let mut gzip = encoding
+            .filter(|value| *value == "gzip")
+            .map(|_| Gzip::default());
+
         take(&[])?;
         while let Some(frame) =
             Self::drive(&mut self.driver, limit, body.frame().map(Option::transpose)).await?
@@ -165,11 +168,13 @@ impl Client {
             let transport = |error| Failure::Transport(format!("{authority}: {error:#}"));
             let failure = error.downcast().unwrap_or_else(transport);
             if matches!(failure, Failure::Transport(_)) {
-                // The others lead to the same server.
+                // The idle connections lead to the same server.
                 lock(&self.idle).clear();
             }
-            let (end, mut all) = (clock::now() + failure.retry_after(), lock(&PAUSED_UNTIL));
-            let paused_until = all.entry(authority).or_insert(end);
+
+            let end = clock::now() + failure.retry_after();
+            let mut pauses = lock(&PAUSED_UNTIL);
+            let paused_until = pauses.entry(authority).or_insert(end);
             *paused_until = end.max(*paused_until);
             failure
         })
@@ -187,7 +192,9 @@ impl Client {
             self.keep(connection);
             return Ok(());
         }
-        let (retry_after, mut text) = (response.headers().get(RETRY_AFTER).cloned(), Vec::new());
+
+        let retry_after = response.headers().get(RETRY_AFTER).cloned();
+        let mut text = Vec::new();
         let take = collect(&mut text, ERROR_BYTES_MAX);
         let is_whole = connection
             .read(response, request.timeout, take)
@@ -197,15 +204,14 @@ impl Client {
         if is_whole && !status.is_server_error() {
             self.keep(connection);
         }
-        let retry_after = retry_after.as_ref().and_then(|it| it.to_str().ok());
+        let retry_after = retry_after.as_ref().and_then(|value| value.to_str().ok());
         Err(Failure::of_status(Some(status.as_u16()), retry_after, &text).into())
     }
 
     async fn send(&self, request: &Request) -> anyhow::Result<(Connection, Response<Incoming>)> {
         // The server may have closed a kept connection. Only a read can safely be sent again, so a write gets a new one.
-        if let Some(mut kept) = (request.method == "GET")
-            .then(|| self.take_idle())
-            .flatten()
+        if request.method == "GET"
+            && let Some(mut kept) = self.take_idle()
         {
             match kept.send(self.message(request)?, request.timeout).await {
                 Ok(response) => return Ok((kept, response)),
@@ -213,6 +219,7 @@ impl Client {
                 Err(error) => tracing::debug!(%error, "a connection to the API server has ended"),
             }
         }
+
         let connected = timeout(CONNECT_TIMEOUT, self.connect()).await;
         let mut connection = connected.context("cannot connect")??;
         let response = connection.send(self.message(request)?, request.timeout);
@@ -220,7 +227,8 @@ impl Client {
     }
 
     fn take_idle(&self) -> Option<Connection> {
-        let (mut idle, now) = (lock(&self.idle), clock::now());
+        let mut idle = lock(&self.idle);
+        let now = clock::now();
         idle.retain(|(_, since)| now < *since + IDLE_TIME);
         idle.pop().map(|(connection, _)| connection)
     }
@@ -249,6 +257,7 @@ impl Client {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(verifier))
             .with_no_client_auth();
+
         let stream = TcpStream::connect((self.host.as_str(), self.port)).await?;
         stream.set_nodelay(true)?;
         SockRef::from(&stream).set_tcp_keepalive(&KEEPALIVE)?;
@@ -264,6 +273,7 @@ impl Client {
         let token = linux::system::file::read(&path, TOKEN_BYTES_MAX)
             .with_context(|| path.display().to_string())?;
         let token = HeaderValue::from_bytes(&[b"Bearer ", token.trim_ascii()].concat());
+
         let mut message = hyper::Request::builder()
             .method(request.method)
             .uri(&request.path)
@@ -274,7 +284,8 @@ impl Client {
             .header(AUTHORIZATION, token.context("invalid token")?);
         let mut body = Full::default();
         if let Some((kind, text)) = &request.body {
-            (message, body) = (message.header(CONTENT_TYPE, *kind), text.clone().into());
+            message = message.header(CONTENT_TYPE, *kind);
+            body = text.clone().into();
         }
         Ok(message.body(body)?)
     }

@@ -107,7 +107,8 @@ impl Api {
         mut publish: impl FnMut(&mut Watch<R>, bool) + Send,
     ) {
         loop {
-            let (request, began) = (watch.request(random()), clock::now());
+            let request = watch.request(random());
+            let began = clock::now();
             let take = |data: &[u8]| {
                 let handled = watch.handle_data(data);
                 let is_live = watch.is_watching() && handled.is_ok();
@@ -116,6 +117,7 @@ impl Api {
                 handled.map(drop)
             };
             let ended = self.client.stream(&request, take).await;
+
             let (pause, failure) = watch.handle_end(ended, clock::now() - began, random());
             publish(&mut watch, false);
             self.report(activity, failure.as_ref());
@@ -125,13 +127,15 @@ impl Api {
             if pause.is_zero() {
                 continue;
             }
+
             let hurried = async {
                 sleep(PAUSE_MIN).await;
                 hurry.notified().await;
             };
             // A server that asks for a pause gets all of it.
-            let may_hurry =
-                failure.is_none_or(|it| it.code() != Some(429) && it.retry_after().is_zero());
+            let may_hurry = failure.is_none_or(|failure| {
+                failure.code() != Some(429) && failure.retry_after().is_zero()
+            });
             tokio::select! {
                 () = sleep(pause) => {}
                 () = hurried, if may_hurry => {}

@@ -44,10 +44,15 @@ const DISABLING: [Kind; 5] = [
 impl Kubernetes {
     /// Keeps the Node's condition true to the node's state. The backoff limits a fight with another controller.
     pub(super) async fn keep_condition(self: Arc<Self>, driver: Handle, conditions: Conditions) {
-        let (name, mut backoff) = (&self.options.node, Backoff::default());
-        let (mut faulty_since, mut written) = (None, None::<(String, Instant)>);
+        let name = &self.options.node;
+        let mut backoff = Backoff::default();
+        let mut faulty_since = None;
+        // The message that was written last, and when.
+        let mut written: Option<(String, Instant)> = None;
+
         while let Ok((network, message)) = self.judge(&driver, &conditions).await {
-            let (now, own) = (clock::now(), self.nodes().get(name).cloned());
+            let now = clock::now();
+            let own = self.nodes().get(name).cloned();
             // An outdated list of Nodes would make a node that died since look missing.
             let own = own.filter(|_| !locked(&self.api.failures).contains_key(nodes::WATCHING));
             faulty_since =
@@ -55,14 +60,16 @@ impl Kubernetes {
             let has_lasted = faulty_since.is_some_and(|since| now >= since + GRACE);
             let isolation = (network == Network::Isolated && has_lasted).then(|| message.clone());
             self.set_findings(Kind::NodeIsolated, isolation);
+
             let is_due = own.is_some_and(|own| {
-                let has_news = written
+                let has_new_message = written
                     .as_ref()
                     .is_none_or(|(old, at)| *old != message && now >= *at + MESSAGE_PERIOD);
                 let is_fault = network != Network::Up;
-                let may_pass = is_fault && own.is_network_up && !has_lasted;
-                !may_pass && (own.network != Some(network) || is_fault && has_news)
+                let is_within_grace = is_fault && own.is_network_up && !has_lasted;
+                !is_within_grace && (own.network != Some(network) || is_fault && has_new_message)
             });
+
             let mut pause = if network == Network::Up {
                 PERIOD_UP
             } else {
@@ -93,6 +100,7 @@ impl Kubernetes {
     ) -> anyhow::Result<(Network, String)> {
         let reached = reached(driver).await?;
         let conditions = conditions.borrow().clone();
+
         if !self.is_prepared.load(Ordering::Acquire) {
             let why = self.fault();
             return Ok((
@@ -100,24 +108,37 @@ impl Kubernetes {
                 why.unwrap_or_else(|| "Weft is starting".to_owned()),
             ));
         }
-        if let Some(condition) = conditions.iter().find(|it| DISABLING.contains(&it.kind)) {
+
+        if let Some(condition) = conditions
+            .iter()
+            .find(|condition| DISABLING.contains(&condition.kind))
+        {
             return Ok((Network::Down, describe(condition)));
         }
+
         let enforced = self
             .policies()
-            .and_then(|it| it.wait_until_enforced().now_or_never());
+            .and_then(|policies| policies.wait_until_enforced().now_or_never());
         if let Some(Err(error)) = enforced {
             return Ok((Network::Down, format!("{error:#}")));
         }
+
         if self.reach(reached).is_isolated() {
             return Ok((Network::Isolated, self.reach(reached).to_string()));
         }
+
         // Both sides see a second ring, and only the smaller one is to get no pods.
-        if let Some(condition) = conditions.iter().find(|it| it.kind == Kind::RangesDiffer) {
+        if let Some(condition) = conditions
+            .iter()
+            .find(|condition| condition.kind == Kind::RangesDiffer)
+        {
             let snapshot = driver.snapshot().await?;
             let status = task::run_blocking(move || snapshot.own_status(clock::now())).await;
-            let strangers = status.ipam.map_or(0, |it| it.refused.len());
-            if self.reach(reached.saturating_sub(strangers)).is_isolated() {
+            let peers_on_other_ring = status.ipam.map_or(0, |ipam| ipam.refused.len());
+            if self
+                .reach(reached.saturating_sub(peers_on_other_ring))
+                .is_isolated()
+            {
                 return Ok((Network::OtherRing, describe(condition)));
             }
         }
@@ -126,18 +147,20 @@ impl Kubernetes {
 
     /// Records the health conditions as Events on the Node.
     pub(super) async fn record_events(self: Arc<Self>, mut conditions: Conditions) {
-        let (mut events, mut backoff) = (Events::default(), Backoff::default());
+        let mut events = Events::default();
+        let mut backoff = Backoff::default();
         let own_failure = format!("cannot {RECORDING}");
         while conditions.changed().await.is_ok() {
             let found = conditions.borrow_and_update().clone();
             let others = found
                 .iter()
-                .filter(|it| !it.evidence.starts_with(&own_failure));
-            let present = others.map(|it| Present {
-                id: it.kind.id(),
-                message: describe(it),
-                delay: delay(it.kind),
+                .filter(|condition| !condition.evidence.starts_with(&own_failure));
+            let present = others.map(|condition| Present {
+                id: condition.kind.id(),
+                message: describe(condition),
+                delay: delay(condition.kind),
             });
+
             let mut failure = None;
             for event in events.update(&Vec::from_iter(present), clock::now()) {
                 let request = event.request(&self.options.node, &timestamp());
@@ -148,6 +171,7 @@ impl Kubernetes {
                 events.recorded(&event, clock::now());
                 backoff.reset();
             }
+
             self.api.report(RECORDING, failure.as_ref());
             if failure.is_some() {
                 sleep(backoff.next(failure.as_ref(), random())).await;
@@ -164,7 +188,7 @@ fn delay(kind: Kind) -> Duration {
         Kind::CniFilesWrong,
         Kind::NodeIsolated,
     ];
-    // Every node sees these of a node that reboots, and Kubernetes reports that by itself.
+    // Every node has these conditions while another one reboots, and Kubernetes reports that by itself.
     let is_about_peer = [Kind::TcpBlocked, Kind::PeerNotListening, Kind::PeerLost];
     if is_certain.contains(&kind) {
         Duration::ZERO

@@ -44,7 +44,8 @@ impl Kubernetes {
 
     /// Makes the Nodes the daemon's direct peers, which it also remembers for its next start.
     pub(super) async fn follow_nodes(self: Arc<Self>, driver: Handle) {
-        let (mut changes, mut known) = (self.nodes.subscribe(), None);
+        let mut changes = self.nodes.subscribe();
+        let mut known = None;
         changes.mark_changed();
         while self.options.follows_nodes && changes.changed().await.is_ok() {
             let nodes = changes.borrow_and_update().clone();
@@ -68,7 +69,9 @@ impl Kubernetes {
     /// Waits until this Node's annotations ask for something.
     pub(crate) async fn asked(&self, asks: fn(&Node) -> bool) {
         let is_asked = |nodes: &Option<Arc<Nodes>>| {
-            let own = nodes.as_ref().and_then(|it| it.get(&self.options.node));
+            let own = nodes
+                .as_ref()
+                .and_then(|nodes| nodes.get(&self.options.node));
             own.is_some_and(asks)
         };
         // The sender lives as long as `self`.

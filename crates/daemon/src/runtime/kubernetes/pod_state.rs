@@ -51,7 +51,8 @@ impl PodState {
 
     /// Logs why no daemon starts, and has the readiness probe say so. A pod that stands by stays ready.
     pub(crate) fn wait(why: String) {
-        let (old, new) = (Self::read(), Self::Waiting(why.clone()));
+        let old = Self::read();
+        let new = Self::Waiting(why.clone());
         if old != new {
             tracing::warn!("{why}");
         }

@@ -30,7 +30,7 @@ const OTHER_PODS: &str = "watch the pods of other nodes";
 const PUBLISHING: &str = "publish the node's address in the pod network";
 /// How long the pods of other nodes are watched after the last policy has gone. A new one often follows.
 const LINGER: Duration = Duration::from_secs(600);
-/// The interval between looks for an address on the bridge, while it has none.
+/// The interval between checks for an address on the bridge, while it has none.
 const ADDRESS_PAUSE: Duration = Duration::from_millis(250);
 /// The interval between checks of the published address.
 const ADDRESS_PERIOD: Duration = Duration::from_secs(5);
@@ -74,41 +74,44 @@ impl PolicyObjects {
         nodes: &Sender<Option<Arc<Nodes>>>,
         context: &Context,
     ) -> Vec<Task> {
-        let (own, tasks, endpoints) = (|| Arc::clone(self), &context.tasks, &context.endpoints);
-        let mut all = vec![
-            tasks.spawn("watching this node's pods", own().watch_own_pods()),
-            tasks.spawn("watching other nodes' pods", own().watch_other_pods()),
-            tasks.spawn("watching namespaces", own().watch_namespaces()),
-            tasks.spawn("watching policies", own().watch_policies()),
-            tasks.spawn("addresses of Nodes", own().follow_nodes(nodes.subscribe())),
+        let this = || Arc::clone(self);
+        let tasks = &context.tasks;
+        let endpoints = &context.endpoints;
+
+        let mut started = vec![
+            tasks.spawn("watching this node's pods", this().watch_own_pods()),
+            tasks.spawn("watching other nodes' pods", this().watch_other_pods()),
+            tasks.spawn("watching namespaces", this().watch_namespaces()),
+            tasks.spawn("watching policies", this().watch_policies()),
+            tasks.spawn("addresses of Nodes", this().follow_nodes(nodes.subscribe())),
             tasks.spawn(
                 "publishing the bridge address",
-                own().publish_bridge_address(nodes.subscribe(), endpoints.clone()),
+                this().publish_bridge_address(nodes.subscribe(), endpoints.clone()),
             ),
         ];
-        all.extend(
+        started.extend(
             self.policies
                 .start(endpoints.clone(), context.driver.clone(), tasks),
         );
-        all
+        started
     }
 
     async fn watch_own_pods(self: Arc<Self>) {
         let watch = kube::policy::pods_on(&self.cluster.settings.node);
-        self.feed(watch, "watch the pods", |it| &mut it.own_pods)
+        self.feed(watch, "watch the pods", |inbox| &mut inbox.own_pods)
             .await;
     }
 
     async fn watch_namespaces(self: Arc<Self>) {
-        self.feed(Watch::default(), "watch the namespaces", |it| {
-            &mut it.namespaces
+        self.feed(Watch::default(), "watch the namespaces", |inbox| {
+            &mut inbox.namespaces
         })
         .await;
     }
 
     async fn watch_policies(self: Arc<Self>) {
-        self.feed(Watch::default(), "watch the NetworkPolicies", |it| {
-            &mut it.policies
+        self.feed(Watch::default(), "watch the NetworkPolicies", |inbox| {
+            &mut inbox.policies
         })
         .await;
     }
@@ -116,19 +119,21 @@ impl PolicyObjects {
     /// Only policies need the pods of other nodes, which in a large cluster are most of the download and the memory.
     async fn watch_other_pods(self: Arc<Self>) {
         let mut has_policies = self.has_policies.subscribe();
-        while has_policies.wait_for(|it| *it).await.is_ok() {
+        while has_policies.wait_for(|has_any| *has_any).await.is_ok() {
+            // Completes once the cluster has had no policy for `LINGER`.
             let unneeded = async {
-                while has_policies.wait_for(|it| !it).await.is_ok()
-                    && timeout(LINGER, has_policies.wait_for(|it| *it))
+                while has_policies.wait_for(|has_any| !has_any).await.is_ok()
+                    && timeout(LINGER, has_policies.wait_for(|has_any| *has_any))
                         .await
                         .is_ok()
                 {}
             };
             let watch = kube::policy::pods_elsewhere(&self.cluster.settings.node);
             tokio::select! {
-                () = self.feed(watch, OTHER_PODS, |it| &mut it.other_pods) => {}
+                () = self.feed(watch, OTHER_PODS, |inbox| &mut inbox.other_pods) => {}
                 () = unneeded => {}
             }
+
             self.policies.update(|inbox| {
                 inbox.forget_other_pods();
                 true
@@ -145,11 +150,11 @@ impl PolicyObjects {
     ) {
         let publish = |watch: &mut Watch<R>, is_live| {
             self.policies.update(|inbox| {
-                let has_news = feed(inbox).update(watch, is_live, clock::now());
+                let has_changed = feed(inbox).update(watch, is_live, clock::now());
                 let has_any = inbox.has_policies();
                 self.has_policies
-                    .send_if_modified(|it| std::mem::replace(it, has_any) != has_any);
-                has_news
+                    .send_if_modified(|value| std::mem::replace(value, has_any) != has_any);
+                has_changed
             });
         };
         self.cluster
@@ -177,17 +182,23 @@ impl PolicyObjects {
         nodes: Receiver<Option<Arc<Nodes>>>,
         endpoints: Endpoints,
     ) {
-        let (name, mut backoff) = (&self.cluster.settings.node, Backoff::default());
+        let name = &self.cluster.settings.node;
+        let mut backoff = Backoff::default();
         loop {
             let published = nodes
                 .borrow()
                 .as_ref()
                 .and_then(|all| Some(all.get(name)?.bridge));
-            let exposed = endpoints.bridge().await.map(|it| it.1).unwrap_or_default();
+            let exposed = endpoints
+                .bridge()
+                .await
+                .map(|(_, addresses)| addresses)
+                .unwrap_or_default();
             let exposed = exposed.into_iter().filter_map(Cidr::ipv4);
             let mut exposed = exposed
-                .map(|it| it.address())
-                .filter(|it| self.cluster.settings.is_in_range(*it));
+                .map(|cidr| cidr.address())
+                .filter(|address| self.cluster.settings.is_in_range(*address));
+
             let pause = match (published, exposed.next()) {
                 (Some(published), Some(address)) if published != Some(address) => {
                     let request = kube::policy::set_bridge_address(name, address);
@@ -209,15 +220,16 @@ impl PolicyObjects {
 impl Source for Cluster {
     fn find_pods<'a>(&'a self, pod: &'a str) -> BoxFuture<'a, Result<Vec<Pod>, String>> {
         Box::pin(async move {
-            let request = kube::policy::find_pod(pod, |it| {
+            let request = kube::policy::find_pod(pod, |address| {
                 self.settings
                     .families
-                    .allocation_of(it)
-                    .is_some_and(|it| self.settings.is_in_range(it))
+                    .allocation_of(address)
+                    .is_some_and(|address| self.settings.is_in_range(address))
             });
             let Some(request) = request else {
                 return Ok(Vec::new());
             };
+
             let why = match timeout(FIND_TIMEOUT, self.api.client.call(&request)).await {
                 Ok(body) => match body.and_then(|body| kube::policy::found_pods(&body)) {
                     Ok(pods) => return Ok(pods),
@@ -255,6 +267,7 @@ pub(crate) async fn enforce_once(
             .map(|(key, item)| (key, Some(item)))
             .collect())
     }
+
     let policies = all(client, Watch::<PolicyObject>::default()).await?;
     let mut mail = Mail {
         own_pods: all(client, kube::policy::pods_on(&settings.node)).await?,

@@ -23,8 +23,8 @@ const PREPARE_PAUSE: Duration = Duration::from_millis(500);
 /// How long a daemon may lack its peers before that is a health condition.
 const PEERING_QUIET: Duration = Duration::from_secs(5);
 /// How long a fault may keep a new daemon from being ready before it gives the node back to the previous pod.
-const FAULT_PATIENCE: Duration = Duration::from_secs(25);
-/// The interval between two looks at the other nodes' pods.
+const FAULT_TIMEOUT: Duration = Duration::from_secs(25);
+/// The interval between two checks of the other nodes' pods.
 const PODS_POLL_PERIOD: Duration = Duration::from_secs(2);
 
 impl Kubernetes {
@@ -54,6 +54,7 @@ impl Kubernetes {
             *locked(&self.obstacle) = Some(format!("{error:#}"));
             sleep(PREPARE_PAUSE).await;
         }
+
         *locked(&self.obstacle) = None;
         self.is_ready.store(true, Ordering::Release);
         tracing::info!(node = self.options.node, "the node is ready for pods");
@@ -93,14 +94,17 @@ impl Kubernetes {
 
     /// Returns to the previous pod, or to its settings, if a fault keeps this one from being ready. A long list of pods is no fault.
     pub(super) async fn give_back_on_fault(self: Arc<Self>) {
-        let (update, mut since) = (&self.options.update, None);
+        let update = &self.options.update;
+        let mut faulty_since = None;
         while (self.options.follows_daemon || update.may_fall_back)
             && !self.is_ready.load(Ordering::Acquire)
         {
-            let (fault, now) = (self.fault(), clock::now());
-            since = fault.as_ref().map(|_| since.unwrap_or(now));
-            if let Some(fault) =
-                fault.filter(|_| since.is_some_and(|it| now >= it + FAULT_PATIENCE))
+            let fault = self.fault();
+            let now = clock::now();
+            faulty_since = fault.as_ref().map(|_| faulty_since.unwrap_or(now));
+
+            if let Some(fault) = fault
+                && faulty_since.is_some_and(|since| now >= since + FAULT_TIMEOUT)
             {
                 if update.may_fall_back {
                     let why = format!(
@@ -135,6 +139,7 @@ impl Kubernetes {
             let run_dir = self.run_dir.clone();
             task::run_blocking(move || crate::policy::turn_off(&run_dir)).await?;
         }
+
         let enabled = Family::Ipv4.set_scope(Scope::Everybody);
         enabled.context("cannot set net.ipv4.ip_forward=1")?;
         if self.families.prefix().is_some() {
@@ -145,11 +150,13 @@ impl Kubernetes {
             let enabled = task::run_blocking(|| Family::Ipv6.set_scope(Scope::Everybody)).await;
             enabled.context("cannot set net.ipv6.conf.all.forwarding=1")?;
         }
+
         let is_loaded = task::run_blocking(linux::netfilter::bridge_netfilter::load).await;
         anyhow::ensure!(
             is_loaded,
             "Services and NetworkPolicies need the kernel module br_netfilter, which cannot be loaded"
         );
+
         let request = Request::new(self.expose.clone(), WaitPolicy::Short);
         let exposed = endpoints.expose(request, true).await.map_err(|error| {
             // The allocator knows only that it is an observer.
@@ -159,6 +166,7 @@ impl Kubernetes {
         });
         exposed.context("the node has no address in the pod network")?;
         *locked(&self.obstacle) = None;
+
         // Pods work already, but an update with a wrong address of the API server must not go on to other nodes.
         self.nodes
             .subscribe()

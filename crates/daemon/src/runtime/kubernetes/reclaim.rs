@@ -24,14 +24,14 @@ use crate::runtime::Context;
 /// Name of the record with the UID that this node had when its peer last found no lock on itself in the registry.
 pub(crate) const NODE_UID: &str = "kubernetes_node_uid";
 const ACTIVITY: &str = "update the ConfigMap kube-system/weave-net";
-/// The shortest interval between two steps, and that between two looks at the mesh and the Nodes while waiting.
+/// The shortest interval between two steps, and that between two checks of the mesh and the Nodes while waiting.
 const STEP_PAUSE: Duration = Duration::from_millis(50);
-const LOOK_PERIOD: Duration = Duration::from_millis(500);
+const CHECK_PERIOD: Duration = Duration::from_millis(500);
 /// The registry is read again after one to two of these periods: while there is work, and while there is none.
 const PERIOD_WAITING: Duration = Duration::from_secs(15);
 const PERIOD_IDLE: Duration = Duration::from_secs(300);
 /// How long a peer that may create the ring first waits for one by gossip, in case the ConfigMap was deleted.
-const GOSSIP_PATIENCE: Duration = Duration::from_secs(1);
+const GOSSIP_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) struct Reclaimer {
     kubernetes: Arc<Kubernetes>,
@@ -42,7 +42,7 @@ pub(super) struct Reclaimer {
     /// The peer whose ranges were taken over, until the registry says so.
     removed: Option<PeerName>,
     is_unchecked: bool,
-    /// Whether the last step waited for [`GOSSIP_PATIENCE`].
+    /// Whether the last step waited for [`GOSSIP_WAIT`].
     has_listened: bool,
     backoff: Backoff,
 }
@@ -73,6 +73,7 @@ impl Reclaimer {
             .wait_for(Option::is_some)
             .await
             .map(drop)?;
+
         loop {
             let pause = match self
                 .step()
@@ -91,9 +92,10 @@ impl Reclaimer {
                 }
                 Err(Ok(failure)) => {
                     // A conflict means that another peer was faster.
-                    self.kubernetes
-                        .api
-                        .report(ACTIVITY, Some(&failure).filter(|it| it.code() != Some(409)));
+                    self.kubernetes.api.report(
+                        ACTIVITY,
+                        Some(&failure).filter(|failure| failure.code() != Some(409)),
+                    );
                     self.backoff.next(Some(&failure), random())
                 }
                 Err(Err(fatal)) => return Err(fatal),
@@ -103,8 +105,10 @@ impl Reclaimer {
     }
 
     async fn step(&mut self) -> anyhow::Result<()> {
-        let (client, nodes) = (&self.kubernetes.api.client, self.kubernetes.nodes());
+        let client = &self.kubernetes.api.client;
+        let nodes = self.kubernetes.nodes();
         let registry = Registry::parse(client.call(&registry::get()).await)?;
+
         if let Some(node) = nodes.get(&self.own.node) {
             let is_same_node = self.store.get::<String>(NODE_UID)?.as_ref() == Some(&node.uid);
             ensure!(
@@ -116,11 +120,12 @@ impl Reclaimer {
                 self.store.put_eventually(NODE_UID, &node.uid);
             }
         }
+
         self.removed = self.removed.filter(|peer| registry.has(*peer));
         let has_listened = std::mem::take(&mut self.has_listened);
         match self.decide(&registry).await? {
             Step::Seed(..) if !has_listened => {
-                sleep(GOSSIP_PATIENCE).await;
+                sleep(GOSSIP_WAIT).await;
                 self.has_listened = true;
             }
             Step::Seed(claimed, deleted) => self.seed(&claimed, &deleted).await?,
@@ -136,10 +141,12 @@ impl Reclaimer {
     }
 
     async fn decide(&self, registry: &Registry) -> Result<Step, Stopped> {
-        let (counts, nodes) = (self.driver.counts().await?, self.kubernetes.nodes());
+        let counts = self.driver.counts().await?;
+        let nodes = self.kubernetes.nodes();
         let Some(ipam) = &counts.ipam else {
             return Ok(Step::Idle);
         };
+
         let view = View {
             own: &self.own,
             nodes: &nodes,
@@ -153,6 +160,7 @@ impl Reclaimer {
 
     async fn seed(&mut self, claimed: &Registry, deleted: &[String]) -> anyhow::Result<()> {
         let client = &self.kubernetes.api.client;
+        // A fresh list must confirm that these Nodes are deleted.
         if !deleted.is_empty() {
             let nodes = list::<Object>(client).await?;
             if deleted.iter().any(|name| nodes.contains_key(name)) {
@@ -160,6 +168,7 @@ impl Reclaimer {
                 return Ok(());
             }
         }
+
         client.call(&claimed.put()).await?;
         match self.endpoints.ask(Seed).await {
             Ok(()) => tracing::info!("no Node had an address ring, so this one created it"),
@@ -172,14 +181,16 @@ impl Reclaimer {
     }
 
     async fn remove(&mut self, peer: PeerName, nodes: &[String]) -> anyhow::Result<()> {
+        // The API server must confirm that none of these Nodes keeps its addresses.
         for name in nodes {
             let found =
                 optional::<Object>(self.kubernetes.api.client.call(&node::get(name)).await)?;
-            if found.is_some_and(|it| it.node().keeps_addresses()) {
+            if found.is_some_and(|object| object.node().keeps_addresses()) {
                 sleep(self.backoff.next(None, random())).await;
                 return Ok(());
             }
         }
+
         let request = TakeOver {
             peer: peer.to_string(),
             is_forced: false,
@@ -193,6 +204,7 @@ impl Reclaimer {
                 return Ok(());
             }
         };
+
         tracing::info!(%peer, addresses, "peer removed, because its Node was deleted, cleaned or replaced");
         self.removed = Some(peer);
         Ok(())
@@ -207,9 +219,10 @@ impl Reclaimer {
     ) -> Result<(), Stopped> {
         self.kubernetes.api.report(ACTIVITY, None);
         self.backoff.reset();
+
         let deadline = clock::now() + period + part_of(period, random());
         while clock::now() < deadline {
-            sleep(LOOK_PERIOD).await;
+            sleep(CHECK_PERIOD).await;
             let nodes = self.kubernetes.nodes();
             let has_changed = !Arc::ptr_eq(&nodes, &known);
             let is_deleted = |name: &String| {

@@ -44,7 +44,8 @@ pub(crate) struct Settings {
 
 impl Settings {
     pub(crate) fn of(config: &Config) -> Self {
-        let (ipam, kubernetes) = (config.ipam.as_ref(), config.kubernetes.as_ref());
+        let ipam = config.ipam.as_ref();
+        let kubernetes = config.kubernetes.as_ref();
         let families = config.host.families;
         let network = ipam.map(|ipam| PodNetwork {
             ipv6_prefix: families.prefix().map(|prefix| prefix.to_string()),

@@ -51,10 +51,12 @@ pub(crate) async fn other_pods_remain(client: &Client, node: &str) -> Option<boo
 
 /// Runs this process's program again, after `adjust` has changed its variables. Returns only if that fails.
 pub(crate) fn restart(adjust: impl FnOnce(&mut Command)) -> anyhow::Error {
-    let mut words = std::env::args_os();
+    let mut arguments = std::env::args_os();
     let error = std::env::current_exe().map(|program| {
         let mut command = Command::new(program);
-        command.arg0(words.next().unwrap_or_default()).args(words);
+        command
+            .arg0(arguments.next().unwrap_or_default())
+            .args(arguments);
         adjust(&mut command);
         command.exec()
     });

@@ -7,7 +7,7 @@ const START: u64 = 1_800_000_000;
 
 fn observe(table: &mut Absences, has_route: Option<bool>, is_owner: bool, now: u64) {
     let seen = Observation {
-        peers: Vec::from_iter(has_route.map(|it| (PEER, "db-host", it))),
+        peers: Vec::from_iter(has_route.map(|has_route| (PEER, "db-host", has_route))),
         addresses: BTreeMap::new(),
         owners: Some(is_owner.then_some((PEER, "db-host")).into_iter().collect()),
         names_of: &|_| vec![("db.weave.local.".to_owned(), Ipv4Addr::new(10, 40, 0, 1))],
@@ -25,7 +25,10 @@ fn after_loss(is_owner: bool) -> Absences {
 
 fn lost(table: &Absences, now: u64) -> Vec<String> {
     let found = conditions(&table.absent(&NodeStatus::default(), now), true);
-    found.into_iter().map(|it| it.evidence).collect()
+    found
+        .into_iter()
+        .map(|condition| condition.evidence)
+        .collect()
 }
 
 fn notice(cause: AbsenceCause, age_secs: u64) -> AbsenceNotice {
@@ -100,7 +103,8 @@ fn a_peer_is_removed_with_its_addresses_or_by_name() {
     observe(&mut table, None, false, START + 10);
     assert!(lost(&table, START + 10).is_empty());
 
-    let (mut table, mut other) = (after_loss(false), after_loss(false));
+    let mut table = after_loss(false);
+    let mut other = after_loss(false);
     observe(&mut table, None, false, START + 10);
     assert_eq!(lost(&table, START + 10).len(), 1);
     assert_eq!(table.remove("another", START + 10), None);
@@ -121,8 +125,9 @@ fn notices_of_other_peers_are_bounded_and_cannot_displace_a_loss() {
     }
     assert_eq!(table.records.len(), RECORDS_MAX);
     assert_eq!(lost(&table, START + 5).len(), 1);
-    let is_safe =
-        |it: &Absence| it.nickname.chars().count() <= 128 && !it.nickname.contains('\u{1b}');
+    let is_safe = |absence: &Absence| {
+        absence.nickname.chars().count() <= 128 && !absence.nickname.contains('\u{1b}')
+    };
     assert!(table.records.values().all(is_safe));
 }
 

@@ -89,24 +89,26 @@ impl Drop for Call<'_> {
     }
 }
 
-pub(super) fn render(text: &mut String, all: &CniTotals) {
+pub(super) fn render(text: &mut String, operations: &CniTotals) {
     let name = "weft_cni_duration_seconds";
     let help = "Time that the daemon took for calls of the CNI plugin.";
     let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} histogram");
-    for (label, totals) in LABELS.iter().zip(all) {
+    for (label, totals) in LABELS.iter().zip(operations) {
         let label = format!("operation=\"{label}\"");
         for (bound, count) in BOUNDS.iter().zip(totals.within) {
             let _ = writeln!(text, "{name}_bucket{{{label},le=\"{bound}\"}} {count}");
         }
-        let (count, seconds) = (totals.count, totals.time.as_secs_f64());
+        let count = totals.count;
+        let seconds = totals.time.as_secs_f64();
         let _ = writeln!(text, "{name}_bucket{{{label},le=\"+Inf\"}} {count}");
         let _ = writeln!(text, "{name}_sum{{{label}}} {seconds}");
         let _ = writeln!(text, "{name}_count{{{label}}} {count}");
     }
+
     let name = "weft_cni_errors_total";
     let help = "Calls of the CNI plugin that the daemon failed, or that were cancelled.";
     let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} counter");
-    for (label, totals) in LABELS.iter().zip(all) {
+    for (label, totals) in LABELS.iter().zip(operations) {
         let _ = writeln!(text, "{name}{{operation=\"{label}\"}} {}", totals.errors);
     }
 }
@@ -136,7 +138,10 @@ mod tests {
             r#"errors_total{operation="ADD"} 0"#,
             r#"errors_total{operation="DEL"} 1"#,
         ] {
-            assert!(text.lines().any(|it| it.ends_with(line)), "{line}: {text}");
+            assert!(
+                text.lines().any(|actual| actual.ends_with(line)),
+                "{line}: {text}"
+            );
         }
     }
 }

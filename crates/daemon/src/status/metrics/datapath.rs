@@ -11,7 +11,7 @@ enum Members {
     /// The counter with this name.
     One(&'static str),
     /// The two counters with these names, as `direction` in and out.
-    Ways(&'static str, &'static str),
+    Directions(&'static str, &'static str),
     /// Drops of frames, by `cause`.
     DroppedFrames,
     /// Drops of datagrams, by `cause`.
@@ -23,15 +23,15 @@ enum Members {
 /// A metric family: its name, members and help text.
 type Family = (&'static str, Members, &'static str);
 
-const OF_HOST: [Family; 16] = [
+const HOST_FAMILIES: [Family; 16] = [
     (
         "weft_fastdp_frames_total",
-        Members::Ways("kernel_frames_in", "kernel_frames_out"),
+        Members::Directions("kernel_frames_in", "kernel_frames_out"),
         "Frames the fast datapath received from and sent to other peers.",
     ),
     (
         "weft_fastdp_shortcut_frames_total",
-        Members::Ways("kernel_shortcuts_in", "kernel_shortcuts_out"),
+        Members::Directions("kernel_shortcuts_in", "kernel_shortcuts_out"),
         "Frames that bypassed the bridge.",
     ),
     (
@@ -51,17 +51,17 @@ const OF_HOST: [Family; 16] = [
     ),
     (
         "weft_tap_frames_total",
-        Members::Ways("frames_in", "frames_injected"),
+        Members::Directions("frames_in", "frames_injected"),
         "Frames the daemon read from and wrote to its TAP device.",
     ),
     (
         "weft_sleeve_datagrams_total",
-        Members::Ways("datagrams_in", "datagrams_out"),
+        Members::Directions("datagrams_in", "datagrams_out"),
         "UDP datagrams the daemon received and sent.",
     ),
     (
         "weft_sleeve_bytes_total",
-        Members::Ways("bytes_in", "bytes_out"),
+        Members::Directions("bytes_in", "bytes_out"),
         "Bytes of UDP payload the daemon received and sent.",
     ),
     (
@@ -113,20 +113,20 @@ const DEPRECATED: Family = (
     "Deprecated: frames, packets and datagrams, by event.",
 );
 
-const OF_PEER: [Family; 5] = [
+const PEER_FAMILIES: [Family; 5] = [
     (
         "weft_peer_packets_total",
-        Members::Ways("packets_in", "packets_out"),
+        Members::Directions("packets_in", "packets_out"),
         "Packets from and to a directly connected peer.",
     ),
     (
         "weft_peer_bytes_total",
-        Members::Ways("bytes_in", "bytes_out"),
+        Members::Directions("bytes_in", "bytes_out"),
         "Bytes of frames from and to a directly connected peer.",
     ),
     (
         "weft_peer_fastdp_buffers_total",
-        Members::Ways("buffers_in", "buffers_out"),
+        Members::Directions("buffers_in", "buffers_out"),
         "Kernel buffers that the fast datapath forwarded from and to a directly connected peer.",
     ),
     (
@@ -144,7 +144,7 @@ const OF_PEER: [Family; 5] = [
 /// The only drop counter that counts neither frames nor datagrams.
 const DROPPED_EVENTS: &str = "dropped_event_queue_full";
 /// The causes for which whole datagrams are dropped. All other causes count frames.
-const OF_DATAGRAMS: [&str; 9] = [
+const DATAGRAM_DROP_CAUSES: [&str; 9] = [
     "counter_exhausted",
     "malformed_datagram",
     "receive_delay",
@@ -158,12 +158,12 @@ const OF_DATAGRAMS: [&str; 9] = [
 
 /// Writes the host's and the per-peer families, except empty ones.
 pub(super) fn render(text: &mut String, host: &Counters, peers: &BTreeMap<String, Counters>) {
-    for of_host in OF_HOST {
-        family(text, of_host, [(None, host)].into_iter());
+    for host_family in HOST_FAMILIES {
+        family(text, host_family, [(None, host)].into_iter());
     }
-    for of_peer in OF_PEER {
+    for peer_family in PEER_FAMILIES {
         let peers = peers.iter().map(|(peer, counters)| (Some(peer), counters));
-        family(text, of_peer, peers);
+        family(text, peer_family, peers);
     }
     family(text, DEPRECATED, [(None, host)].into_iter());
 }
@@ -173,6 +173,7 @@ fn family<'a>(
     (name, members, help): Family,
     sources: impl Iterator<Item = (Option<&'a String>, &'a Counters)>,
 ) {
+    // The header is written before the first sample, so a family without samples is omitted.
     let mut head = format!("# HELP {name} {help}\n# TYPE {name} counter\n");
     for (peer, counters) in sources {
         for (counter, count) in counters {
@@ -195,13 +196,14 @@ impl Members {
         let label = |name, value| vec![format!("{name}=\"{value}\"")];
         let dropped = |are_datagrams| {
             let cause = counter.strip_prefix("dropped_")?;
-            let fits = counter != DROPPED_EVENTS && OF_DATAGRAMS.contains(&cause) == are_datagrams;
+            let fits =
+                counter != DROPPED_EVENTS && DATAGRAM_DROP_CAUSES.contains(&cause) == are_datagrams;
             fits.then(|| label("cause", cause))
         };
         match self {
             Self::One(name) => (counter == name).then(Vec::new),
-            Self::Ways(name, _) if counter == name => Some(label("direction", "in")),
-            Self::Ways(_, name) => (counter == name).then(|| label("direction", "out")),
+            Self::Directions(name, _) if counter == name => Some(label("direction", "in")),
+            Self::Directions(_, name) => (counter == name).then(|| label("direction", "out")),
             Self::DroppedFrames => dropped(false),
             Self::DroppedDatagrams => dropped(true),
             Self::All => Some(label("event", counter)),
@@ -212,9 +214,9 @@ impl Members {
 /// Returns counters that give every family a member.
 #[cfg(test)]
 pub(super) fn sample() -> Counters {
-    let members = OF_HOST.into_iter().chain(OF_PEER);
+    let members = HOST_FAMILIES.into_iter().chain(PEER_FAMILIES);
     let names = members.map(|(_, members, _)| match members {
-        Members::One(name) | Members::Ways(name, _) => name,
+        Members::One(name) | Members::Directions(name, _) => name,
         Members::DroppedFrames | Members::All => "dropped_no_route",
         Members::DroppedDatagrams => "dropped_replayed",
     });

@@ -40,19 +40,21 @@ impl Ledger {
     pub(crate) fn book(&mut self, connections: Vec<Carried>) -> BTreeMap<String, Counters> {
         let connections: BTreeMap<String, Carried> = connections
             .into_iter()
-            .map(|now| (now.peer.clone(), now))
+            .map(|reading| (reading.peer.clone(), reading))
             .collect();
-        for (peer, now) in &connections {
+
+        for (peer, reading) in &connections {
             let has_own = self.accounts.contains_key(peer) || self.make_room(&connections);
             let name = if has_own { peer } else { OTHERS };
             let account = self.accounts.entry(name.to_owned()).or_default();
             let booked = self.booked.entry(peer.clone()).or_default();
-            if std::mem::replace(&mut booked.link, now.link) != now.link {
+            if std::mem::replace(&mut booked.link, reading.link) != reading.link {
                 booked.by_threads.clear();
             }
-            add_growth(account, &mut booked.by_threads, &now.by_threads);
-            add_growth(account, &mut booked.by_kernel, &now.by_kernel);
+            add_growth(account, &mut booked.by_threads, &reading.by_threads);
+            add_growth(account, &mut booked.by_kernel, &reading.by_kernel);
         }
+
         self.booked
             .retain(|peer, _| connections.contains_key(peer) || self.accounts.contains_key(peer));
         self.accounts.clone()
@@ -69,13 +71,14 @@ impl Ledger {
     }
 }
 
-fn add_growth(account: &mut Counters, booked: &mut Counters, now: &Counters) {
+fn add_growth(account: &mut Counters, booked: &mut Counters, reading: &Counters) {
     let has_shrunk = |(name, count)| booked.get(name).is_some_and(|before| before > count);
-    if now.iter().any(has_shrunk) {
+    if reading.iter().any(has_shrunk) {
         // The counters were reset.
         booked.clear();
     }
-    for (name, count) in now {
+
+    for (name, count) in reading {
         let before = booked.insert(name.clone(), *count).unwrap_or(0);
         *account.entry(name.clone()).or_default() += count - before;
     }

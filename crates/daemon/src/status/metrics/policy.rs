@@ -11,6 +11,7 @@ pub(in crate::status) fn render(status: &RuntimeStatus) -> String {
     let Some(counters) = &status.policy else {
         return text;
     };
+
     let name = "weavenpc_blocked_connections_total";
     head(
         &mut text,
@@ -26,6 +27,7 @@ pub(in crate::status) fn render(status: &RuntimeStatus) -> String {
             protocol.keyword()
         );
     }
+
     let name = "weavenpc_policy_enforcement_errors";
     head(
         &mut text,

@@ -14,20 +14,20 @@ use crate::status::model::Status;
 const REASONS_MAX: usize = 8;
 
 /// Describes the state of address allocation in one line.
-pub(in crate::status) fn status_line(all: &Status, status: &IpamStatus) -> String {
-    let hindered = instead_of_ready(&all.conditions).filter(|_| status.phase == Phase::Ready);
-    hindered.unwrap_or_else(|| phase_line(status.phase))
+pub(in crate::status) fn status_line(status: &Status, allocator: &IpamStatus) -> String {
+    let hindered = instead_of_ready(&status.conditions).filter(|_| allocator.phase == Phase::Ready);
+    hindered.unwrap_or_else(|| phase_line(allocator.phase))
 }
 
 /// Returns the range of the derived IPv6 addresses, if containers get any.
-pub(in crate::status) fn ipv6_range(all: &Status, status: &IpamStatus) -> Option<String> {
-    let range = status.universe.cidr(status.universe.base());
-    Some(all.daemon.ipv6_prefix?.cidr(range).to_string())
+pub(in crate::status) fn ipv6_range(status: &Status, allocator: &IpamStatus) -> Option<String> {
+    let range = allocator.universe.cidr(allocator.universe.base());
+    Some(status.daemon.ipv6_prefix?.cidr(range).to_string())
 }
 
 /// Builds the section.
-pub(in crate::status) fn ipam(all: &Status, status: &IpamStatus) -> Ipam {
-    let claims = status
+pub(in crate::status) fn ipam(status: &Status, allocator: &IpamStatus) -> Ipam {
+    let claims = allocator
         .pending_claims
         .iter()
         .map(|(ident, cidr)| PendingClaim {
@@ -37,58 +37,58 @@ pub(in crate::status) fn ipam(all: &Status, status: &IpamStatus) -> Ipam {
                 prefix_len: cidr.prefix_len(),
             },
         });
-    let allocates = status
+    let allocates = allocator
         .pending_allocates
         .iter()
         .map(|(ident, subnet)| format!("{ident} {subnet}"));
-    let contests = status.contested.iter().map(|contest| Contest {
+    let contests = allocator.contested.iter().map(|contest| Contest {
         range: range_in_words(contest.range),
         ours: contest.ours.to_string(),
         theirs: contest.theirs.to_string(),
         teller: contest.teller.to_string(),
     });
-    let displaced = status.displaced.iter().map(|displaced| Displaced {
+    let displaced = allocator.displaced.iter().map(|displaced| Displaced {
         ident: displaced.ident.clone(),
         address: displaced.cidr.to_string(),
         clash: displaced.clash.clone(),
     });
-    let hoarders = status.hoarders.iter();
+    let hoarders = allocator.hoarders.iter();
     let hoarders = hoarders.map(|peer| format!("{}({})", peer.peer, printable(&peer.nickname)));
     Ipam {
         hoarders: hoarders.collect(),
-        paxos: status.election.as_ref().map(|election| Paxos {
+        paxos: allocator.election.as_ref().map(|election| Paxos {
             elector: election.is_elector,
             known_nodes: election.known_nodes,
             quorum: election.quorum,
         }),
-        range: status.universe.to_string(),
-        range_num_ips: status.universe.size(),
-        active_ips: status.active,
-        default_subnet: status.default_subnet.to_string(),
-        ipv6_range: ipv6_range(all, status),
-        entries: entries(status),
+        range: allocator.universe.to_string(),
+        range_num_ips: allocator.universe.size(),
+        active_ips: allocator.active,
+        default_subnet: allocator.default_subnet.to_string(),
+        ipv6_range: ipv6_range(status, allocator),
+        entries: entries(allocator),
         pending_claims: none_if_empty(claims.collect()),
         pending_allocates: none_if_empty(allocates.collect()),
-        status: status_line(all, status),
+        status: status_line(status, allocator),
         contested: contests.collect(),
-        unconfirmed: status
+        unconfirmed: allocator
             .unconfirmed
             .iter()
             .copied()
             .map(range_in_words)
             .collect(),
         displaced: displaced.collect(),
-        refused: refused_rings(status).take(REASONS_MAX).collect(),
-        clone: describe_clone(all),
+        refused: refused_rings(allocator).take(REASONS_MAX).collect(),
+        clone: describe_clone(status),
     }
 }
 
 /// Describes another machine with this peer name, whichever of the two was refused.
-fn describe_clone(all: &Status) -> Option<String> {
+fn describe_clone(status: &Status) -> Option<String> {
     let refused = "a machine with this host's peer name has recently been refused";
-    match &all.node.namesake {
+    match &status.node.namesake {
         Some(namesake) => Some(Condition::new(Kind::NameClash, namesake).to_string()),
-        None => all.node.has_refused_copy.then(|| refused.to_owned()),
+        None => status.node.has_refused_copy.then(|| refused.to_owned()),
     }
 }
 

@@ -11,14 +11,17 @@ pub(super) fn report(names: &NamesSnapshot, service: &ServerStatus) -> Dns {
         origin: entry.origin.to_string(),
         container_id: entry.container.to_string(),
         address: entry.address.to_string(),
-        ipv6_address: entry.ipv6_address.map(|it| it.to_string()),
+        ipv6_address: entry.ipv6_address.map(|address| address.to_string()),
         version: entry.version,
         tombstone: entry.tombstone,
     };
     Dns {
         domain: names.domain().to_string(),
         upstream: service.upstream.clone(),
-        address: service.address.map(|at| at.to_string()).unwrap_or_default(),
+        address: service
+            .address
+            .map(|address| address.to_string())
+            .unwrap_or_default(),
         ttl: service.ttl_secs,
         entries: names.entries().into_iter().map(entry).collect(),
     }

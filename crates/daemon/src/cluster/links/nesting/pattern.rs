@@ -23,6 +23,9 @@ pub(super) const OUTER_BYTES: RangeInclusive<u16> =
 const ERRORS_MAX: u32 = 2;
 /// The most destinations that are told apart.
 const DESTINATIONS_MAX: usize = 1024;
+/// The offset of the destination address in an IPv4 header and in an IPv6 header.
+const IPV4_DESTINATION_OFFSET: usize = 16;
+const IPV6_DESTINATION_OFFSET: usize = 24;
 
 /// The sizes of one round, as a bit each.
 #[derive(Debug, Clone, Copy)]
@@ -66,11 +69,12 @@ impl Sightings {
         if is_full && !self.by_destination.contains_key(&destination) {
             return;
         }
+
         let seen = self.by_destination.entry(destination);
         let seen = seen.or_insert([0; OVERHEAD_BYTES_MAX as usize + 1]);
         for slot in 0..SIZES {
             let overhead = bytes.checked_sub(PAYLOAD_BYTES_MIN + slot * STEP_BYTES);
-            if let Some(overhead) = overhead.filter(|it| *it <= OVERHEAD_BYTES_MAX) {
+            if let Some(overhead) = overhead.filter(|overhead| *overhead <= OVERHEAD_BYTES_MAX) {
                 seen[usize::from(overhead)] |= 1 << slot;
                 self.changed.insert((destination, overhead));
             }
@@ -89,8 +93,12 @@ impl Sightings {
 
 fn destination(packet: &[u8]) -> Option<IpAddr> {
     match packet.first()? >> 4 {
-        4 => Some(IpAddr::from(*packet.get(16..)?.first_chunk::<4>()?)),
-        6 => Some(IpAddr::from(*packet.get(24..)?.first_chunk::<16>()?)),
+        4 => Some(IpAddr::from(
+            *packet.get(IPV4_DESTINATION_OFFSET..)?.first_chunk::<4>()?,
+        )),
+        6 => Some(IpAddr::from(
+            *packet.get(IPV6_DESTINATION_OFFSET..)?.first_chunk::<16>()?,
+        )),
         _ => None,
     }
 }

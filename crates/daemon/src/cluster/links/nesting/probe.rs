@@ -16,8 +16,8 @@ use crate::base::{clock, random};
 const DISCARD_PORT: u16 = 9;
 /// How many patterns in a row must appear on the bridge. One can appear by chance in heavy traffic.
 const ROUNDS: usize = 4;
-/// How long a VPN may take to send a datagram on.
-const PATIENCE: Duration = Duration::from_millis(250);
+/// How long a VPN may take to forward a datagram.
+const FORWARDING_TIMEOUT: Duration = Duration::from_millis(250);
 /// How long the rest of a pattern is awaited once enough of it has appeared, so that it does not blur the next.
 const SETTLE: Duration = Duration::from_millis(10);
 /// The pause between two datagrams, so that a VPN sends each in a packet of its own.
@@ -55,8 +55,10 @@ fn round(
     let pattern = Pattern::new(random::bytes()?);
     let mut capture = Capture::open_on(bridge, *OUTER_BYTES.start(), *OUTER_BYTES.end())?;
     send(pattern, paths)?;
-    let (mut sightings, mut found) = (Sightings::default(), BTreeSet::new());
-    let mut deadline = clock::now() + PATIENCE;
+
+    let mut sightings = Sightings::default();
+    let mut found = BTreeSet::new();
+    let mut deadline = clock::now() + FORWARDING_TIMEOUT;
     loop {
         for _ in 0..READ_MAX {
             let Some(seen) = capture.receive()? else {
@@ -64,8 +66,12 @@ fn round(
             };
             sightings.add(seen.payload);
         }
+
         let carriers = sightings.carriers(pattern);
-        found.extend(carriers.filter(|it| suspects.is_none_or(|all| all.contains(it))));
+        found.extend(
+            carriers.filter(|carrier| suspects.is_none_or(|suspects| suspects.contains(carrier))),
+        );
+
         let now = clock::now();
         if !found.is_empty() {
             deadline = deadline.min(now + SETTLE);
@@ -85,6 +91,7 @@ fn send(pattern: Pattern, paths: &[Path]) -> io::Result<()> {
         .iter()
         .filter_map(|path| Some((open(*path).ok()?, path.remote.ip())));
     let sockets: Vec<_> = sockets.collect();
+
     for bytes in pattern.payload_sizes() {
         for (socket, remote) in &sockets {
             let _ = socket.send_to(&payload[..bytes], (*remote, DISCARD_PORT));

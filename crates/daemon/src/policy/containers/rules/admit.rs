@@ -17,9 +17,12 @@ use crate::policy::enforcer::Enforcer;
 impl ContainerRules {
     /// Follows the endpoint table, or fails if that cannot be read yet.
     pub(super) fn require_endpoints(&mut self) -> Result<(), Refusal> {
-        let not_ready =
-            || Refusal::ForNow("network policy is not ready; see 'weft status'".to_owned());
-        self.follow_endpoints().then_some(()).ok_or_else(not_ready)
+        if !self.follow_endpoints() {
+            return Err(Refusal::ForNow(
+                "network policy is not ready; see 'weft status'".to_owned(),
+            ));
+        }
+        Ok(())
     }
 
     /// See [`crate::endpoint::ContainerAdmission::join`].
@@ -85,6 +88,7 @@ impl Enforcer<ContainerRules> {
             reservations = Some(bound);
         }
 
+        // The interfaces that had these addresses before lose them.
         for (other, former) in rules
             .interfaces
             .iter_mut()
@@ -112,6 +116,7 @@ impl Enforcer<ContainerRules> {
         let port = port.to_owned();
         let mut interface = Interface::new(port.clone(), record, rules.domain.as_deref());
         let published = interface.member.published.clone();
+
         let before = rules.interfaces.remove(&port);
         let same = before
             .as_ref()
@@ -131,12 +136,9 @@ impl Enforcer<ContainerRules> {
             return Err(refusal);
         }
 
-        if let Some((new, old)) = self
-            .source
-            .interfaces
-            .get_mut(&port)
-            .zip(before)
-            .filter(|_| keeps_ports)
+        if keeps_ports
+            && let Some(new) = self.source.interfaces.get_mut(&port)
+            && let Some(old) = before
         {
             new.reservations = old.reservations;
             new.relays = old.relays;

@@ -38,7 +38,7 @@ impl Enforcer<ContainerRules> {
         self.write(missing, timeout)
     }
 
-    /// Renews the addresses that end soon, if their container has connected to them since they were written, or still is.
+    /// Renews the addresses that expire soon, if their container has connected to them since they were written, or is still connected.
     pub(super) fn renew_used_addresses(&mut self) {
         let now = clock::now();
         let rules = &self.source;

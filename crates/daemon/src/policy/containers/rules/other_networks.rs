@@ -20,8 +20,8 @@ pub(crate) fn second_network_refusal(other: &str) -> String {
 }
 
 impl ContainerRules {
-    /// Lists the other links of the containers with rules: of all, or only of those for which the host's links show a change.
-    pub(in crate::policy::containers) fn find_other_links(&mut self, of_all: bool) {
+    /// Lists the other links of the containers with rules. Unless it `rescans_all`, it skips those whose links on the host are unchanged.
+    pub(in crate::policy::containers) fn find_other_links(&mut self, rescans_all: bool) {
         if !self.members().any(|member| member.options.has_rules()) {
             return;
         }
@@ -42,7 +42,7 @@ impl ContainerRules {
                 .and_then(|id| by_namespace.get(&id))
                 .map_or(&[][..], Vec::as_slice);
             let indexes = Vec::from_iter(host_ends.iter().map(|link| link.index));
-            if of_all || interface.host_ends != indexes {
+            if rescans_all || interface.host_ends != indexes {
                 let inside = netns_id.and_then(|id| netlink.links_in(id).ok());
                 interface.other_links =
                     other_links(&member.port, inside.unwrap_or_default(), host_ends);
@@ -60,10 +60,10 @@ impl ContainerRules {
             let mut cut_off = Vec::new();
             let mut cut_off_links = Vec::new();
             for link in &interface.other_links {
-                let of_link = self.options_of(link);
-                let is_tolerated = options.tolerates(of_link);
-                let evades_ingress =
-                    !options.allows_other_networks() && !of_link.is_some_and(Options::has_rules);
+                let link_options = self.options_of(link);
+                let is_tolerated = options.tolerates(link_options);
+                let evades_ingress = !options.allows_other_networks()
+                    && !link_options.is_some_and(Options::has_rules);
                 if let Some((index, _)) = &link.host_end
                     && !is_tolerated
                     && options.enforces(Direction::Egress)

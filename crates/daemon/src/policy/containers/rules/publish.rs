@@ -8,7 +8,6 @@ use policy::Protocol;
 use policy::containers::PublishedPort;
 
 use super::{ContainerRules, Refusal};
-use crate::policy::containers::interfaces::Interface;
 use crate::policy::containers::ports::{self, PortError};
 use crate::policy::enforcer::{Enforcer, warn_on_failure};
 
@@ -46,13 +45,13 @@ impl ContainerRules {
         requested: &[Requested],
     ) -> Result<(Vec<Requested>, Vec<Reservation>), Refusal> {
         // A restarted container takes its ports from its old interface.
-        let earlier = self
-            .interfaces
-            .values_mut()
-            .filter(|interface| interface.id == *id);
-        earlier.for_each(Interface::unpublish);
+        for interface in self.interfaces.values_mut() {
+            if interface.id == *id {
+                interface.unpublish();
+            }
+        }
 
-        // Podman asks each network for the same ones.
+        // Podman asks each of a container's networks for the same ports.
         let container = id.managed().map(|id| id.container());
         let mut taken = Vec::new();
         for (port, interface) in self.interfaces.iter().filter(|(port, _)| *port != own_port) {
@@ -67,7 +66,7 @@ impl ContainerRules {
             }
         }
 
-        // That container may just have ended, and its relay closes the socket a moment later.
+        // A conflict may be temporary: the holder may just have exited, and its relay closes the socket a moment later.
         ports::choose(id, requested, &taken).map_err(|error| match error {
             PortError::Published(owner, port) => Refusal::ForNow(format!(
                 "cannot publish {port}: the container {} has that port of the host; stop it, or publish another port",

@@ -84,8 +84,9 @@ impl Docker {
         let filters = json!({ "type": ["container", "network"], "event": ACTIONS }).to_string();
         let query = api::client::encode_form([("filters", filters.as_str())]);
         let path = versioned(version, &format!("events?{query}"));
+
         let (response, connection) = self
-            .in_time(self.open(Method::GET, &path, Vec::new()))
+            .with_timeout(self.open(Method::GET, &path, Vec::new()))
             .await?;
         if response.status() != 200 {
             let status = response.status();
@@ -120,6 +121,7 @@ impl Events {
                     return Ok(Some(event));
                 }
             }
+
             let unreachable = |cause: String| DockerError::Unreachable {
                 address: self.address.clone(),
                 cause,
@@ -145,14 +147,13 @@ fn event_of(line: &[u8]) -> Option<Event> {
         action,
         actor,
     } = serde_json::from_slice(line).ok()?;
-    let (
-        id,
-        Attributes {
-            container,
-            name,
-            signal,
-        },
-    ) = (actor.id, actor.attributes.unwrap_or_default());
+    let id = actor.id;
+    let Attributes {
+        container,
+        name,
+        signal,
+    } = actor.attributes.unwrap_or_default();
+
     Some(match (r#type.as_str(), action.split(':').next()?) {
         ("container", "start") => Event::Started(id),
         ("container", "kill") => Event::Signalled(id, signal.parse().ok()?),

@@ -85,17 +85,19 @@ impl DefaultNetwork {
 
     /// Creates the network unless it is among the Engine's `networks`.
     pub(super) async fn reconcile(&self, networks: &[Network]) -> Result<(), DockerError> {
-        let Some((driver, subnet)) = self.offer.mesh_driver().zip(self.offer.default) else {
+        let (Some(driver), Some(subnet)) = (self.offer.mesh_driver(), self.offer.default) else {
             return Ok(());
         };
         let docker = &self.offer.docker;
         if let Some(network) = networks.iter().find(|network| network.name == NAME) {
             return self.check(network, &driver).await;
         }
+
         // A rootless Engine has a network namespace of its own, where it finds no interface that the driver creates.
         if docker.is_rootless().await? || self.pause().is_some() {
             return Ok(());
         }
+
         let wanted = json!({
             "Name": NAME,
             "CheckDuplicate": true,
@@ -111,6 +113,7 @@ impl DefaultNetwork {
         self.check(&docker.network(NAME).await?, &driver).await
     }
 
+    /// Reports a subnet outside the allocation range, and reconnects the stopped containers if the network is new.
     async fn check(&self, network: &Network, driver: &str) -> Result<(), DockerError> {
         let pools = network
             .ipam
@@ -126,6 +129,7 @@ impl DefaultNetwork {
                 "has the subnet {subnet}, which is outside the allocation range {range}"
             ))
         });
+
         if network.driver == driver && self.state().checked_id != network.id {
             self.reconnect_stopped(&network.id).await?;
             self.state().checked_id.clone_from(&network.id);
@@ -180,12 +184,13 @@ impl DefaultNetwork {
             Ok(_) | Err(DockerError::NoSuchNetwork(_)) => return Ok(Guests::default()),
             Err(error) => return Err(error),
         };
+
         let mut guests = Guests::default();
         for container in docker.all_containers().await? {
             let mut networks = container
                 .network_settings
                 .iter()
-                .flat_map(|it| &it.networks)
+                .flat_map(|settings| &settings.networks)
                 .flatten();
             // A container that has never run may name the network by its id.
             if networks.any(|(name, _)| {
@@ -199,6 +204,7 @@ impl DefaultNetwork {
                 list.push(container.id.chars().take(SHORT_ID_CHARS).collect());
             }
         }
+
         if guests == Guests::default() {
             docker.remove_network(&network.id).await?;
         }

@@ -18,7 +18,7 @@ use wire::ethernet::MacAddr;
 use super::Kind;
 use super::default_network::DefaultNetwork;
 use super::messages::{
-    CreateEndpoint, CreateNetwork, OfEndpoint, OfPool, Pool, RequestPool, multicast,
+    AddressRequest, CreateEndpoint, CreateNetwork, EndpointRequest, Pool, RequestPool, multicast,
 };
 use super::network_policies::{NetworkPolicies, NetworkPolicy};
 use super::pools::Pools;
@@ -59,7 +59,7 @@ pub(super) const NETWORKS: &str = "docker_networks";
 
 /// The reason why a driver call fails.
 #[derive(Debug)]
-pub(super) enum Complaint {
+pub(super) enum CallError {
     /// The call is not implemented, which Docker Engine tolerates.
     Unknown,
     /// The request cannot be parsed.
@@ -68,22 +68,22 @@ pub(super) enum Complaint {
     Refused(String),
 }
 
-impl Complaint {
+impl CallError {
     fn refused(error: impl Display) -> Self {
         Self::Refused(error.to_string())
     }
 }
 
-type Answer = Result<Value, Complaint>;
+type Answer = Result<Value, CallError>;
 
-fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, Complaint> {
-    serde_json::from_slice(body).map_err(|error| Complaint::Malformed(error.to_string()))
+fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, CallError> {
+    serde_json::from_slice(body).map_err(|error| CallError::Malformed(error.to_string()))
 }
 
 impl Plugin {
     /// Handles a driver call (docs/protocol/docker.md D2).
     pub(super) async fn call(self: &Arc<Self>, kind: Kind, call: &str, body: &[u8]) -> Answer {
-        let (driver, method) = call.split_once('.').ok_or(Complaint::Unknown)?;
+        let (driver, method) = call.split_once('.').ok_or(CallError::Unknown)?;
         match (driver, method, kind) {
             ("Plugin", "Activate", Kind::Mesh) => {
                 Ok(json!({ "Implements": ["NetworkDriver", "IpamDriver"] }))
@@ -91,7 +91,7 @@ impl Plugin {
             ("Plugin", "Activate", Kind::Global) => Ok(json!({ "Implements": ["NetworkDriver"] })),
             ("NetworkDriver", _, _) => self.network(kind, method, body).await,
             ("IpamDriver", _, Kind::Mesh) => self.address(method, body).await,
-            _ => Err(Complaint::Unknown),
+            _ => Err(CallError::Unknown),
         }
     }
 
@@ -119,9 +119,9 @@ impl Plugin {
             "Leave" => Ok(json!({})),
             "CreateEndpoint" => self.create_endpoint(kind, read(body)?).await,
             "DeleteEndpoint" => {
-                let request: OfEndpoint = read(body)?;
+                let request: EndpointRequest = read(body)?;
                 let removed = self.endpoints.delete_pair(&request.endpoint).await;
-                removed.map_err(Complaint::refused)?;
+                removed.map_err(CallError::refused)?;
                 tracing::info!(endpoint = request.endpoint, "detached");
                 Ok(json!({}))
             }
@@ -133,16 +133,16 @@ impl Plugin {
             {
                 self.publish(&read(body)?).await
             }
-            _ => Err(Complaint::Unknown),
+            _ => Err(CallError::Unknown),
         }
     }
 
     fn create_network(&self, request: &CreateNetwork) -> Answer {
-        let (is_multicast, unknown) = request.multicast().map_err(Complaint::Refused)?;
-        let keys = select_network_keys(request.driver_options()).map_err(Complaint::Refused)?;
+        let (is_multicast, unknown) = request.multicast().map_err(CallError::Refused)?;
+        let keys = select_network_keys(request.driver_options()).map_err(CallError::Refused)?;
         self.endpoints
             .check_policy(&keys)
-            .map_err(Complaint::refused)?;
+            .map_err(CallError::refused)?;
 
         for option in unknown {
             tracing::warn!(network = request.network, "unrecognized option {option:?}");
@@ -156,7 +156,8 @@ impl Plugin {
                 slip: None,
             }),
         );
-        self.note(&request.network, is_multicast);
+
+        self.record_network(&request.network, is_multicast);
         for subnet in request
             .pools
             .iter()
@@ -177,7 +178,7 @@ impl Plugin {
         networks.unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn note(&self, network: &str, is_multicast: bool) {
+    fn record_network(&self, network: &str, is_multicast: bool) {
         self.change_networks(|all| all.insert(network.to_owned(), is_multicast));
     }
 
@@ -188,7 +189,7 @@ impl Plugin {
     }
 
     /// Returns whether a network has a multicast route. Asks Docker Engine if the network is not recorded.
-    pub(super) async fn is_multicast(&self, network: &str) -> Result<bool, Complaint> {
+    pub(super) async fn is_multicast(&self, network: &str) -> Result<bool, CallError> {
         let options = &self.offer.options;
         if options.is_managed {
             return Ok(options.multicast);
@@ -197,17 +198,19 @@ impl Plugin {
         if let Some(is_multicast) = known {
             return Ok(is_multicast);
         }
+
         let unknown = |error: &dyn Display| {
-            Complaint::Refused(format!("unable to find network info: {error}"))
+            CallError::Refused(format!("unable to find network info: {error}"))
         };
         let described = self.offer.docker.describe_network(network).await;
         let described = described.map_err(|error| unknown(&error))?;
         let described: Value =
             serde_json::from_slice(&described).map_err(|error| unknown(&error))?;
+
         let options = described.get("Options").and_then(Value::as_object);
         let is_multicast = options.map_or(Ok((false, Vec::new())), multicast);
-        let (is_multicast, _) = is_multicast.map_err(Complaint::Refused)?;
-        self.note(network, is_multicast);
+        let (is_multicast, _) = is_multicast.map_err(CallError::Refused)?;
+        self.record_network(network, is_multicast);
         Ok(is_multicast)
     }
 
@@ -240,31 +243,32 @@ impl Plugin {
         })
     }
 
-    async fn publish(&self, request: &OfEndpoint) -> Answer {
-        let pair = LibnetworkVeth::new(&request.endpoint).map_err(Complaint::refused)?;
+    async fn publish(&self, request: &EndpointRequest) -> Answer {
+        let pair = LibnetworkVeth::new(&request.endpoint).map_err(CallError::refused)?;
         let default_address = locked(&self.policies).default_port_address;
-        let ports = request.ports(default_address).map_err(Complaint::Refused)?;
+        let ports = request.ports(default_address).map_err(CallError::Refused)?;
         let published = self.endpoints.publish_for_pair(&pair, ports).await;
-        published.map(|()| json!({})).map_err(Complaint::Refused)
+        published.map(|()| json!({})).map_err(CallError::Refused)
     }
 
     async fn create_endpoint(&self, kind: Kind, request: CreateEndpoint) -> Answer {
         let confinement = self
             .confinement(&request)
             .await
-            .map_err(Complaint::Refused)?;
+            .map_err(CallError::Refused)?;
         let Some(interface) = request.interface else {
             let error = "Not supported: creating an interface from within CreateEndpoint";
-            return Err(Complaint::refused(error));
+            return Err(CallError::refused(error));
         };
         let given: Option<MacAddr> =
             match interface.mac_address.as_str() {
                 "" => None,
                 text => Some(text.parse().map_err(|_| {
-                    Complaint::Refused(format!("invalid hardware address {text:?}"))
+                    CallError::Refused(format!("invalid hardware address {text:?}"))
                 })?),
             };
         let address: Option<Ipv4Cidr> = interface.address.parse().ok();
+
         let created = self
             .endpoints
             .create_pair(
@@ -274,14 +278,16 @@ impl Plugin {
                 confinement,
             )
             .await;
-        let mac = created.map_err(Complaint::refused)?;
+        let mac = created.map_err(CallError::refused)?;
         tracing::info!(
             endpoint = request.endpoint,
             addresses = interface.address,
             "attached"
         );
+
         // Docker Engine rejects a MAC address in the response if it chose one itself.
-        let told = given.map_or_else(|| mac.to_string(), |_| String::new());
+        let reported_mac = given.map_or_else(|| mac.to_string(), |_| String::new());
+
         // The same goes for an IPv6 address. It configures this one even in a network without `--ipv6`.
         let prefix = self
             .endpoints
@@ -289,17 +295,19 @@ impl Plugin {
             .available()
             .prefix()
             .filter(|_| interface.ipv6_address.is_empty());
-        let derived = prefix
-            .zip(address)
-            .map(|(prefix, address)| prefix.cidr(address).to_string());
+        let derived = match (prefix, address) {
+            (Some(prefix), Some(address)) => prefix.cidr(address).to_string(),
+            _ => String::new(),
+        };
+
         Ok(json!({
             "Err": "",
-            "Interface": { "Address": "", "AddressIPv6": derived.unwrap_or_default(), "MacAddress": told }
+            "Interface": { "Address": "", "AddressIPv6": derived, "MacAddress": reported_mac }
         }))
     }
 
-    async fn join(self: &Arc<Self>, request: OfEndpoint) -> Answer {
-        let endpoint = LibnetworkVeth::new(&request.endpoint).map_err(Complaint::refused)?;
+    async fn join(self: &Arc<Self>, request: EndpointRequest) -> Answer {
+        let endpoint = LibnetworkVeth::new(&request.endpoint).map_err(CallError::refused)?;
         let route = json!([{ "Destination": "224.0.0.0/4", "RouteType": 1, "NextHop": "" }]);
         let is_multicast = self.is_multicast(&request.network).await?;
         if is_multicast {
@@ -307,10 +315,10 @@ impl Plugin {
         }
 
         let joined = self.endpoints.join_pair(&endpoint, &request.sandbox).await;
-        let (options, routing) = joined.map_err(Complaint::refused)?;
+        let (options, routing) = joined.map_err(CallError::refused)?;
         self.check_start(request, &options)
             .await
-            .map_err(Complaint::Refused)?;
+            .map_err(CallError::Refused)?;
 
         // With a gateway, Docker Engine gives the container no second interface.
         Ok(json!({
@@ -318,8 +326,8 @@ impl Plugin {
             "InterfaceName": {
                 "SrcName": endpoint.container_end_name(), "DstName": "", "DstPrefix": INSIDE_PREFIX
             },
-            "Gateway": routing.gateway.map(|it| it.to_string()).unwrap_or_default(),
-            "GatewayIPv6": routing.ipv6_gateway.map(|it| it.to_string()).unwrap_or_default(),
+            "Gateway": routing.gateway.map(|address| address.to_string()).unwrap_or_default(),
+            "GatewayIPv6": routing.ipv6_gateway.map(|address| address.to_string()).unwrap_or_default(),
             "StaticRoutes": is_multicast.then_some(route),
             "DisableGatewayService": false
         }))
@@ -336,7 +344,7 @@ impl Plugin {
             })),
             "RequestPool" => self.request_pool(&read(body)?),
             "ReleasePool" => {
-                if let Ok(pool) = self.pool(&read::<OfPool>(body)?.pool) {
+                if let Ok(pool) = self.pool(&read::<AddressRequest>(body)?.pool) {
                     // A network that failed to be created causes no event.
                     if self.pools().is_creating(pool.subnet, clock::now()) {
                         self.pools().finish(pool.subnet);
@@ -347,19 +355,19 @@ impl Plugin {
             }
             "RequestAddress" => self.request_address(&read(body)?).await,
             "ReleaseAddress" => self.release_address(&read(body)?).await,
-            _ => Err(Complaint::Unknown),
+            _ => Err(CallError::Unknown),
         }
     }
 
-    fn default_subnet(&self) -> Result<Ipv4Cidr, Complaint> {
+    fn default_subnet(&self) -> Result<Ipv4Cidr, CallError> {
         let off =
             "IP address allocation is off (--ipalloc-range=): give the network another IPAM driver";
-        self.offer.default.ok_or_else(|| Complaint::refused(off))
+        self.offer.default.ok_or_else(|| CallError::refused(off))
     }
 
     fn request_pool(&self, request: &RequestPool) -> Answer {
         if request.v6 {
-            return Err(Complaint::refused(
+            return Err(CallError::refused(
                 match self.endpoints.families().configured.prefix() {
                     Some(_) => {
                         "leave out --ipv6: containers get their IPv6 addresses from Weft's --ipv6-prefix"
@@ -368,24 +376,27 @@ impl Plugin {
                 },
             ));
         }
-        let part = |text: &str, otherwise| match text {
+
+        let parse_or = |text: &str, otherwise| match text {
             "" => Ok(otherwise),
-            text => text.parse::<Ipv4Cidr>().map_err(Complaint::refused),
+            text => text.parse::<Ipv4Cidr>().map_err(CallError::refused),
         };
-        let subnet = part(&request.pool, self.default_subnet()?)?;
+        let subnet = parse_or(&request.pool, self.default_subnet()?)?;
         if subnet.address().is_unspecified() {
             // Hosts would have to agree on the choice, and each Engine has its own networks.
-            return Err(Complaint::Refused(format!(
+            return Err(CallError::Refused(format!(
                 "Weft does not choose a subnet by its size: name a subnet of its range in place of {subnet}, the same on all hosts"
             )));
         }
-        let range = part(&request.sub_pool, subnet)?;
+        let range = parse_or(&request.sub_pool, subnet)?;
+
         if self.pools().begin(subnet, clock::now()) > OFFERS_MAX && request.pool.is_empty() {
-            return Err(Complaint::Refused(format!(
+            return Err(CallError::Refused(format!(
                 "Docker rejects the default subnet {subnet}, because it overlaps a route or a name server of this \
                  host, as after 'weft expose': give --subnet"
             )));
         }
+
         let pool = Pool { subnet, range };
         // A dummy gateway: without one, Docker Engine would allocate an address of the network for it.
         Ok(json!({
@@ -395,39 +406,39 @@ impl Plugin {
         }))
     }
 
-    fn pool(&self, text: &str) -> Result<Pool, Complaint> {
-        Pool::parse(text, self.default_subnet()?).map_err(Complaint::Refused)
+    fn pool(&self, text: &str) -> Result<Pool, CallError> {
+        Pool::parse(text, self.default_subnet()?).map_err(CallError::Refused)
     }
 
-    async fn request_address(&self, request: &OfPool) -> Answer {
+    async fn request_address(&self, request: &AddressRequest) -> Answer {
         let pool = self.pool(&request.pool)?;
         let address = if request.address.is_empty() {
             self.allocate(pool).await?
         } else {
-            let address = request.address.parse().map_err(Complaint::refused)?;
+            let address = request.address.parse().map_err(CallError::refused)?;
             self.claim(pool, address, request.is_gateway()).await?
         };
         let cidr = pool.cidr(address).map(|cidr| cidr.to_string());
         Ok(json!({ "Address": cidr, "Data": {} }))
     }
 
-    async fn allocate(&self, pool: Pool) -> Result<Ipv4Addr, Complaint> {
-        let wanted = Wanted::In(Some(Subnet::new(pool.range).map_err(Complaint::refused)?));
+    async fn allocate(&self, pool: Pool) -> Result<Ipv4Addr, CallError> {
+        let wanted = Wanted::In(Some(Subnet::new(pool.range).map_err(CallError::refused)?));
         loop {
             let address = self
                 .endpoints
                 .reserve_address(wanted)
                 .await
-                .map_err(Complaint::refused)?;
+                .map_err(CallError::refused)?;
             if !self.pools().reserved.contains(&address) {
                 return Ok(address);
             }
             // The host that held this gateway or auxiliary address has just released it.
-            let cidr = pool.cidr(address).ok_or(Complaint::Unknown)?;
+            let cidr = pool.cidr(address).ok_or(CallError::Unknown)?;
             self.endpoints
                 .reserve_lasting(cidr)
                 .await
-                .map_err(Complaint::refused)?;
+                .map_err(CallError::refused)?;
         }
     }
 
@@ -436,50 +447,52 @@ impl Plugin {
         pool: Pool,
         address: Ipv4Addr,
         is_gateway: bool,
-    ) -> Result<Ipv4Addr, Complaint> {
-        let cidr = pool.cidr(address).ok_or(Complaint::Unknown)?;
+    ) -> Result<Ipv4Addr, CallError> {
+        let cidr = pool.cidr(address).ok_or(CallError::Unknown)?;
         if is_gateway || self.pools().is_creating(pool.subnet, clock::now()) {
             self.endpoints
                 .check_unused(address)
                 .await
-                .map_err(Complaint::refused)?;
+                .map_err(CallError::refused)?;
             self.pools().begin(pool.subnet, clock::now());
             self.pools().reserved.insert(address);
             self.endpoints
                 .reserve_lasting(cidr)
                 .await
-                .map_err(Complaint::refused)?;
+                .map_err(CallError::refused)?;
             return Ok(address);
         }
+
         if self.pools().reserved.contains(&address) {
-            return Err(Complaint::Refused(format!(
+            return Err(CallError::Refused(format!(
                 "{address} is a gateway or an auxiliary address of a Docker network: choose another address"
             )));
         }
         self.endpoints
             .reserve_address(Wanted::Exactly(cidr))
             .await
-            .map_err(Complaint::refused)
+            .map_err(CallError::refused)
     }
 
-    async fn release_address(&self, request: &OfPool) -> Answer {
+    async fn release_address(&self, request: &AddressRequest) -> Answer {
         // A derived address goes with its IPv4 address. Docker Engine knows no pool for it.
         if request.address.parse::<std::net::Ipv6Addr>().is_ok() {
             return Ok(json!({}));
         }
         let pool = self.pool(&request.pool)?;
-        let address: Ipv4Addr = request.address.parse().map_err(Complaint::refused)?;
+        let address: Ipv4Addr = request.address.parse().map_err(CallError::refused)?;
         // The dummy gateway was never allocated. Reconciliation releases a reserved address with its last network.
         if address == pool.subnet.address() || self.pools().reserved.contains(&address) {
             return Ok(json!({}));
         }
+
         let released = self
             .endpoints
             .release_address(address, [pool.subnet.prefix_len(), pool.range.prefix_len()])
             .await;
-        if !released.map_err(Complaint::refused)? {
+        if !released.map_err(CallError::refused)? {
             let error = format!("400 Bad Request: Delete: no addresses for {address}\n");
-            return Err(Complaint::Refused(error));
+            return Err(CallError::Refused(error));
         }
         Ok(json!({}))
     }

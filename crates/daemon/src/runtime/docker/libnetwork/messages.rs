@@ -86,7 +86,7 @@ pub(super) struct Interface {
 
 /// A request that refers to an existing endpoint.
 #[derive(Debug, Deserialize)]
-pub(super) struct OfEndpoint {
+pub(super) struct EndpointRequest {
     #[serde(rename = "NetworkID", default)]
     pub(super) network: String,
     #[serde(rename = "EndpointID")]
@@ -98,7 +98,7 @@ pub(super) struct OfEndpoint {
     options: Option<Map<String, Value>>,
 }
 
-impl OfEndpoint {
+impl EndpointRequest {
     /// Returns the ports that its container publishes.
     pub(super) fn ports(
         &self,
@@ -131,7 +131,7 @@ pub(super) struct RequestPool {
 
 /// A request to allocate or release an address of a pool.
 #[derive(Debug, Deserialize)]
-pub(super) struct OfPool {
+pub(super) struct AddressRequest {
     #[serde(rename = "PoolID")]
     pub(super) pool: String,
     #[serde(rename = "Address", default)]
@@ -140,7 +140,7 @@ pub(super) struct OfPool {
     options: Option<Map<String, Value>>,
 }
 
-impl OfPool {
+impl AddressRequest {
     /// Returns whether the address is for a gateway, and so belongs to no container.
     pub(super) fn is_gateway(&self) -> bool {
         let purpose = self.options.as_ref().and_then(|all| all.get(PURPOSE));
@@ -223,8 +223,10 @@ impl Pool {
     /// Parses a pool id that this driver issued. The id of Weave Net before 2.0 means `default`.
     pub(super) fn parse(text: &str, default: Ipv4Cidr) -> Result<Self, String> {
         if text == OLD_POOL {
-            let (subnet, range) = (default, default);
-            return Ok(Self { subnet, range });
+            return Ok(Self {
+                subnet: default,
+                range: default,
+            });
         }
         let read = || {
             let (subnet, range) = text.strip_prefix("weave-")?.split_once('-')?;

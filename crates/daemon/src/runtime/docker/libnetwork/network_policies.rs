@@ -52,9 +52,9 @@ impl Plugin {
     pub(super) fn set_network_policy(&self, network: &str, policy: Option<NetworkPolicy>) {
         self.change_policies(|policies| {
             policies.networks.remove(network);
-            policies
-                .networks
-                .extend(policy.map(|policy| (network.to_owned(), policy)));
+            if let Some(policy) = policy {
+                policies.networks.insert(network.to_owned(), policy);
+            }
         });
     }
 

@@ -61,18 +61,21 @@ impl Plugin {
         self: Arc<Self>,
         starting: mpsc::Sender<()>,
     ) -> Result<(), Infallible> {
-        let (mut starting, mut suspects, mut next_sweep) =
-            (Some(starting), BTreeSet::new(), clock::now());
+        let mut starting = Some(starting);
+        let mut suspects = BTreeSet::new();
+        let mut next_sweep = clock::now();
         loop {
             if let Err(error) = self.pass().await {
                 tracing::debug!(%error, "cannot reconcile Docker's networks");
             }
+
             if clock::now() >= next_sweep {
                 next_sweep = clock::now() + ABANDONED_AFTER;
                 if let Err(error) = self.endpoints.delete_abandoned_pairs(&mut suspects).await {
                     tracing::warn!(%error, "cannot remove abandoned interfaces");
                 }
             }
+
             starting.take();
             let requested = self.pass_wanted.notified();
             match self.default_network.pause() {
@@ -124,6 +127,7 @@ impl Plugin {
         let is_complete = self
             .pools()
             .set_reserved(wanted.iter().map(Ipv4Cidr::address));
+
         // With another network driver, such as macvlan, no interface of Weft's shows that an address is in use.
         let foreign = networks.iter().filter(|network| network.driver != driver);
         let foreign: BTreeSet<String> = foreign.map(|network| network.id.clone()).collect();
@@ -142,6 +146,7 @@ impl Plugin {
                     .filter_map(|member| member.address.parse::<Ipv4Cidr>().ok()),
             );
         }
+
         let keep = wanted.iter().map(Ipv4Cidr::address).collect();
         if is_complete && let Err(error) = self.endpoints.retain_lasting(&keep).await {
             tracing::warn!(%error, "cannot release the addresses of removed Docker networks");

@@ -30,7 +30,8 @@ impl Pools {
         self.expire(now);
         self.is_list_stale = true;
         let (at, count) = self.creating.entry(subnet).or_insert((now, 0));
-        (*at, *count) = (now, count.saturating_add(1));
+        *at = now;
+        *count = count.saturating_add(1);
         *count
     }
 

@@ -17,20 +17,20 @@ use wire::Cidr;
 use wire::quote::printable;
 
 use super::drivers::Plugin;
-use super::messages::OfEndpoint;
+use super::messages::EndpointRequest;
 use crate::endpoint::OwnNames;
 use crate::policy::second_network_refusal;
 use crate::runtime::docker::client::{DockerError, Listed};
 
 /// How long a join waits for an Engine that has not served Weft yet. One that starts its containers at boot serves no requests
 /// until they run. Network policy then finds a second network as if it had been connected later.
-const BOOT_PATIENCE: Duration = Duration::from_secs(1);
+const BOOT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Plugin {
     /// Checks a joining container, whose interface has these options, and records its name.
     pub(super) async fn check_start(
         self: &Arc<Self>,
-        request: OfEndpoint,
+        request: EndpointRequest,
         options: &Options,
     ) -> Result<(), String> {
         if !self.endpoints.has_admission() || self.offer.options.is_managed {
@@ -46,17 +46,18 @@ impl Plugin {
             return Ok(());
         }
 
-        let search = self.find_slip(&request, options);
+        let search = self.find_refusal(&request, options);
         let is_serving = self.is_engine_serving.load(Ordering::Relaxed);
         let found = if is_serving {
             search.await
         } else {
-            tokio::time::timeout(BOOT_PATIENCE, search)
+            tokio::time::timeout(BOOT_TIMEOUT, search)
                 .await
                 .unwrap_or(Ok(None))
         };
+
         match found {
-            Ok(slip) => slip.map_or(Ok(()), Err),
+            Ok(refusal) => refusal.map_or(Ok(()), Err),
             Err(error) if is_serving && !options.tolerates(None) => Err(format!(
                 "cannot check the container's other networks: {error}"
             )),
@@ -68,7 +69,7 @@ impl Plugin {
     }
 
     /// Records the name of a joining container, and returns its entry in the network. A short job has left the network before it can be inspected.
-    async fn name_pair(&self, request: &OfEndpoint) -> Result<Option<Member>, DockerError> {
+    async fn name_pair(&self, request: &EndpointRequest) -> Result<Option<Member>, DockerError> {
         let network = self.offer.docker.network(&request.network).await?;
         let mut members = network.containers.unwrap_or_default().into_values();
         let Some(member) = members.find(|member| member.endpoint == request.endpoint) else {
@@ -80,9 +81,10 @@ impl Plugin {
         Ok(Some(member))
     }
 
-    async fn find_slip(
+    /// Returns why a joining container must not start, if its rules would not hold. Otherwise it registers the container's names.
+    async fn find_refusal(
         &self,
-        request: &OfEndpoint,
+        request: &EndpointRequest,
         options: &Options,
     ) -> Result<Option<String>, DockerError> {
         let docker = &self.offer.docker;
@@ -92,8 +94,8 @@ impl Plugin {
         let Some(container) = docker.listed_as(&member.name).await? else {
             return Ok(None);
         };
-        if let Some(slip) = self.find_rules_in_labels(&container, options).await? {
-            return Ok(Some(slip));
+        if let Some(refusal) = self.find_rules_in_labels(&container, options).await? {
+            return Ok(Some(refusal));
         }
 
         // Network policy itself compares the container's interfaces in Weft's networks.
@@ -142,10 +144,8 @@ impl Plugin {
 
     /// Returns the names that follow from a container's name and its Compose service.
     async fn early_names(&self, container: &Listed, name: &str) -> OwnNames {
-        let (domain, labels) = (
-            &self.offer.domain,
-            container.labels.clone().unwrap_or_default(),
-        );
+        let domain = &self.offer.domain;
+        let labels = container.labels.clone().unwrap_or_default();
         let mut service = Service::from_labels(&labels);
         if service.is_some() {
             let is_inherited = self

@@ -39,7 +39,7 @@ pub(super) struct Changes {
     state_dir: PathBuf,
     resolv_conf: PathBuf,
     compose: Compose,
-    has_labels: bool,
+    has_selinux: bool,
 }
 
 impl Changes {
@@ -60,7 +60,7 @@ impl Changes {
             state_dir: context.state_dir.clone(),
             resolv_conf: context.host_root.join("etc/resolv.conf"),
             compose,
-            has_labels: Path::new(SELINUX).exists(),
+            has_selinux: Path::new(SELINUX).exists(),
         }
     }
 
@@ -96,11 +96,11 @@ impl Changes {
             Call::Create(query) => self.create(query, body).await,
             Call::ConnectToWeave if rewrite::connects_described_entry(body) => Err(Refusal {
                 status: 200,
-                words: "the proxy attaches the container when it starts".to_owned(),
+                message: "the proxy attaches the container when it starts".to_owned(),
             }),
             Call::DisconnectFromWeave if self.is_awaiting_attachment(body).await => Err(Refusal {
                 status: 200,
-                words: "the proxy attaches the container when it starts".to_owned(),
+                message: "the proxy attaches the container when it starts".to_owned(),
             }),
             Call::Commit(id) if self.options.rewrite_commit => {
                 rewrite::commit(body, &self.docker.describe(id).await?).map_err(Refusal::failed)
@@ -155,6 +155,7 @@ impl Changes {
             return Ok(None);
         };
         creation.remove_described_entry().map_err(Refusal::failed)?;
+
         let hook = self.compose.find_hook(&creation).await?;
         let service = hook
             .as_ref()
@@ -166,6 +167,7 @@ impl Changes {
         let Some(image) = self.find_image(&creation, query.platform.as_ref()).await? else {
             return Ok(None);
         };
+
         let mut injection = self.injection().await;
         // Rules can take the container off the network that it has asked for.
         let is_alone = creation.addresses(&image, &injection).is_err();
@@ -182,7 +184,7 @@ impl Changes {
         self.confine(&mut creation, &image, &injection)?;
 
         match service.as_ref().filter(|_| is_listed) {
-            // Its storage is that of its service.
+            // A hook's storage is that of its service.
             Some(_) if hook.is_some() => creation.mark_listed(&[]).map_err(Refusal::failed)?,
             Some(service) => {
                 self.compose
@@ -253,7 +255,10 @@ impl Changes {
         image: &Image,
         injection: &Injection,
     ) -> Result<(), Refusal> {
-        let refused = |words: String| Refusal { status: 400, words };
+        let refused = |message: String| Refusal {
+            status: 400,
+            message,
+        };
         let mut labels = creation.labels().map_err(Refusal::failed)?;
         if !self.endpoints.enforces_policy() {
             // Only the image's labels are masked then, so a copy of a container has no other empty ones.
@@ -263,7 +268,7 @@ impl Changes {
         let options = self
             .endpoints
             .check_policy(&keys)
-            .map_err(|it| refused(it.to_string()))?;
+            .map_err(|error| refused(error.to_string()))?;
         if let (Err(RewriteError::Alone(why)), Some(key)) =
             (creation.addresses(image, injection), keys.keys().next())
         {
@@ -272,9 +277,10 @@ impl Changes {
                  --network name=weave,driver-opt={key}=VALUE"
             )));
         }
+
         let masked = KEYS
             .into_iter()
-            .filter(|it| self.endpoints.enforces_policy() || image.label(it).is_some());
+            .filter(|key| self.endpoints.enforces_policy() || image.label(key).is_some());
         creation.mask_labels(masked).map_err(Refusal::failed)?;
         if options.has_rules()
             && (!options.allows_other_networks() || creation.has_no_docker_network())
@@ -290,16 +296,25 @@ impl Changes {
         let counts = self.driver.counts().await.ok()?;
         let default = counts.ipam.as_ref().map(|ipam| ipam.default_subnet);
         let prefix = self.endpoints.families().configured.prefix();
-        let mut wanted = Vec::from_iter(addresses.iter().flat_map(|it| Wanted::parse(it, prefix)));
-        wanted.extend(addresses.is_empty().then_some(Wanted::In(None)));
+        let mut wanted = Vec::from_iter(
+            addresses
+                .iter()
+                .flat_map(|text| Wanted::parse(text, prefix)),
+        );
+        if addresses.is_empty() {
+            wanted.push(Wanted::In(None));
+        }
         let mut subnets = wanted.into_iter().filter_map(|wanted| match wanted {
             Wanted::Exactly(address) => Some(Cidr::from(address)),
-            Wanted::In(subnet) => subnet.or(default).map(|it| it.cidr(it.base()).into()),
+            Wanted::In(subnet) => subnet
+                .or(default)
+                .map(|subnet| subnet.cidr(subnet.base()).into()),
         });
+
         let (_, exposed) = self.endpoints.bridge().await.ok()?;
         let host = subnets.find_map(|subnet| {
             let mut exposed = exposed.iter();
-            exposed.find(|it| subnet.contains(it.address()) && it.contains(subnet.address()))
+            exposed.find(|cidr| subnet.contains(cidr.address()) && cidr.contains(subnet.address()))
         })?;
         self.dns
             .as_ref()?
@@ -314,7 +329,7 @@ impl Changes {
         Some(server).filter(|server| !server.is_loopback())
     }
 
-    /// Returns the warning for new containers while they get no DNS server because that cannot listen.
+    /// Returns the warning for new containers that get no DNS server because Weft's cannot listen.
     fn dns_warning(&self) -> Option<String> {
         let is_missed = self.options.names.is_some() && self.dns_server().is_none();
         let error = self.dns.as_ref().filter(|_| is_missed)?.listen_error()?;
@@ -360,14 +375,18 @@ impl Changes {
         let host_search = names::resolv::search_domains(&String::from_utf8_lossy(
             &resolv_conf.unwrap_or_default(),
         ));
-        let dns = self.dns.as_ref();
-        let names = dns.zip(options.names.as_ref()).map(|(dns, naming)| Names {
-            server: self.dns_server(),
-            domain: dns.domain().to_string(),
-            host_search,
-            naming: naming.clone(),
-            maps_users,
-        });
+
+        let names = match (&self.dns, &options.names) {
+            (Some(dns), Some(naming)) => Some(Names {
+                server: self.dns_server(),
+                domain: dns.domain().to_string(),
+                host_search,
+                naming: naming.clone(),
+                maps_users,
+            }),
+            _ => None,
+        };
+
         Injection {
             program: directory(if options.multicast_route {
                 "w"
@@ -375,7 +394,7 @@ impl Changes {
                 "w-nomcast"
             }),
             idle_program: directory("w-noop"),
-            mount_options: if self.has_labels { ",z" } else { "" }.to_owned(),
+            mount_options: if self.has_selinux { ",z" } else { "" }.to_owned(),
             wait_secs: options.wait_secs,
             gives_unasked: options.gives_unasked,
             names,
@@ -388,11 +407,13 @@ impl Changes {
         if matches!(asked.call, Call::Create(_)) {
             return rewrite::add_warning(body, self.warning(body).await?);
         }
-        let told = Object::parse(body)?;
-        let is_process = matches!(asked.call, Call::InspectExec(_));
-        let id = told
-            .text(if is_process { "ContainerID" } else { "Id" })
+
+        let response = Object::parse(body)?;
+        let is_exec = matches!(asked.call, Call::InspectExec(_));
+        let id = response
+            .text(if is_exec { "ContainerID" } else { "Id" })
             .ok()?;
+
         self.joins.settled(&id).await;
         let found = self
             .endpoints
@@ -405,11 +426,12 @@ impl Changes {
             ip: cidr.address(),
             prefix_len: cidr.prefix_len(),
         };
+
         let version = match asked.version {
             Some(version) => version,
             None => self.docker.newest().await.ok()?,
         };
-        let changed = if is_process {
+        let changed = if is_exec {
             rewrite::inspect_exec(body, &address, version)
         } else {
             rewrite::inspect(body, &address, version)

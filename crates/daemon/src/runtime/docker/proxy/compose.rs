@@ -115,10 +115,9 @@ impl Compose {
         service: &Service,
         image: &Image,
     ) -> Result<(), Refusal> {
-        let (mounts, host_root) = (
-            creation.mounts(service, image).map_err(Refusal::failed)?,
-            self.host_root.clone(),
-        );
+        let mounts = creation.mounts(service, image).map_err(Refusal::failed)?;
+        let host_root = self.host_root.clone();
+
         // Docker creates a directory for a path that is missing.
         let is_directory = move |path: &String| {
             let found = std::fs::metadata(host_root.join(path.trim_start_matches('/')));
@@ -253,6 +252,9 @@ pub(super) fn warning(container: &Container, server: IpAddr) -> Option<String> {
     }
 }
 
-const fn refused(words: String) -> Refusal {
-    Refusal { status: 400, words }
+const fn refused(message: String) -> Refusal {
+    Refusal {
+        status: 400,
+        message,
+    }
 }

@@ -18,13 +18,13 @@ use tokio::io::AsyncWriteExt;
 
 use super::changes::Changes;
 use super::refusal::Refusal;
-use super::streams::{Sink, Source, Talk, relay, speak};
+use super::streams::{ExchangeState, Sink, Source, relay, relay_request};
 use crate::runtime::docker::client::Halves;
 
 /// The size limit of a request or response that is rewritten, in bytes.
 const CHANGED_BYTES_MAX: usize = 16 << 20;
 /// The timeout of a lingering close: how long a client may take to close its side.
-const FAREWELL: Duration = Duration::from_secs(2);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// What becomes of a connection after an exchange.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -65,16 +65,17 @@ impl Connection {
                 }
             }
         }
+
         // Lingering close: closing while the client still sends would reset the connection and discard its unread data.
-        let farewell = async {
+        let drain = async {
             if self.to_client.shutdown().await.is_ok() {
                 while let Ok(true) = self.client.fill().await {
-                    self.client.use_up(usize::MAX);
+                    self.client.consume(usize::MAX);
                 }
             }
         };
         // After the timeout the connection is closed regardless.
-        let _ = tokio::time::timeout(FAREWELL, farewell).await;
+        let _ = tokio::time::timeout(LINGER_TIMEOUT, drain).await;
     }
 
     /// Reads the next request head. Returns `None` when the client or the Engine has closed the connection.
@@ -101,25 +102,31 @@ impl Connection {
                     framing::http2_refusal()
                 } else {
                     let status = if is_busy(&error) { 503 } else { 400 };
-                    let words = error.to_string();
-                    Refusal { status, words }.message("", None)
+                    let message = error.to_string();
+                    Refusal { status, message }.response("", None)
                 };
                 send(&mut self.to_client, &response).await?;
                 return Ok(Next::End);
             }
             Err(error) => return Err(error),
         };
+
         let asked = call::asked(&request.method, &request.target);
         if let Err(refusal) = self.changes.check_start(&asked.call).await {
             refuse(&mut self.to_client, &refusal, &request.method, &asked).await?;
             return Ok(Next::End);
         }
-        let (message, rest) = if matters(&asked.call, &request) {
+
+        let (message, rest) = if may_rewrite(&asked.call, &request) {
             match self.change(&asked.call, &request, &head).await? {
                 Ok(message) => (message, Rest::new(Body::Length(0))),
                 Err(refusal) => {
-                    let is_whole = !matches!(refusal.status, 413 | 503);
-                    let next = if is_whole { Next::Request } else { Next::End };
+                    let is_body_read = !matches!(refusal.status, 413 | 503);
+                    let next = if is_body_read {
+                        Next::Request
+                    } else {
+                        Next::End
+                    };
                     refuse(&mut self.to_client, &refusal, &request.method, &asked).await?;
                     return Ok(next);
                 }
@@ -140,24 +147,29 @@ impl Connection {
         head: &[u8],
     ) -> io::Result<Result<Vec<u8>, Refusal>> {
         if request.expects_continue {
-            let go_on = b"HTTP/1.1 100 Continue\r\n\r\n";
-            self.to_client.write_all(go_on).await?;
+            let interim = b"HTTP/1.1 100 Continue\r\n\r\n";
+            self.to_client.write_all(interim).await?;
             self.to_client.flush().await?;
         }
+
         let body = self.client.body(Rest::new(request.body), CHANGED_BYTES_MAX);
         let body = match body.await {
             Err(error) if is_busy(&error) => {
-                let words = error.to_string();
-                return Ok(Err(Refusal { status: 503, words }));
+                let message = error.to_string();
+                return Ok(Err(Refusal {
+                    status: 503,
+                    message,
+                }));
             }
             read => read?,
         };
         let Some(body) = body else {
             return Ok(Err(Refusal {
                 status: 413,
-                words: format!("a request of more than {CHANGED_BYTES_MAX} bytes"),
+                message: format!("a request of more than {CHANGED_BYTES_MAX} bytes"),
             }));
         };
+
         let changed = self.changes.change(call, &body).await;
         Ok(changed.map(|changed| {
             let is_new_body = changed.is_some() && body.is_empty();
@@ -187,38 +199,42 @@ impl Connection {
                 }
             }
         }
+
         let (engine, to_engine) = self.engine.as_mut().expect("it was just made");
-        let talk = Talk::default();
-        let mut answer = Answer {
+        let state = ExchangeState::default();
+        let mut response = ResponseRelay {
             changes: &self.changes,
             engine,
             client: &mut self.to_client,
-            talk: &talk,
+            state: &state,
         };
+
         // A write error shows in the response, or in the lack of one.
-        let speaking = async {
+        let sending = async {
             if to_engine.write_all(message).await.is_ok() && to_engine.flush().await.is_ok() {
-                speak(&mut self.client, to_engine, rest, &talk).await;
+                relay_request(&mut self.client, to_engine, rest, &state).await;
             }
         };
-        let (mut speaking, mut answering) = (pin!(speaking), pin!(answer.pass(method, asked)));
-        let mut has_spoken = false;
+        let mut sending = pin!(sending);
+        let mut responding = pin!(response.pass(method, asked));
+        let mut is_sending_done = false;
         let (body, next) = loop {
             tokio::select! {
                 biased;
-                answered = &mut answering => break answered?,
-                () = &mut speaking, if !has_spoken => has_spoken = true,
+                relayed = &mut responding => break relayed?,
+                () = &mut sending, if !is_sending_done => is_sending_done = true,
             }
         };
+
         if body == Body::UntilEnd {
             // The Engine has closed its side, but the client may still be sending.
-            if !has_spoken {
-                speaking.await;
+            if !is_sending_done {
+                sending.await;
             }
             return Ok(Next::End);
         }
         // If the Engine responds before the request is complete, it does not want the rest.
-        let is_sent = talk.sent.load(Ordering::Acquire);
+        let is_sent = state.sent.load(Ordering::Acquire);
         Ok(if is_sent { next } else { Next::End })
     }
 }
@@ -229,7 +245,7 @@ fn is_busy(error: &io::Error) -> bool {
 }
 
 /// Returns whether a request may have to be rewritten.
-fn matters(call: &Call, request: &Request) -> bool {
+fn may_rewrite(call: &Call, request: &Request) -> bool {
     match call {
         Call::Create(_) | Call::Commit(_) | Call::ConnectToWeave | Call::DisconnectFromWeave => {
             true
@@ -241,14 +257,14 @@ fn matters(call: &Call, request: &Request) -> bool {
 }
 
 /// The Engine's side of an exchange.
-struct Answer<'a> {
+struct ResponseRelay<'a> {
     changes: &'a Changes,
     engine: &'a mut Source,
     client: &'a mut Sink,
-    talk: &'a Talk,
+    state: &'a ExchangeState,
 }
 
-impl Answer<'_> {
+impl ResponseRelay<'_> {
     /// Relays the whole response. Returns how its body was framed, and what becomes of the connection.
     async fn pass(&mut self, method: &str, asked: &Asked) -> io::Result<(Body, Next)> {
         let (response, head) = loop {
@@ -257,8 +273,9 @@ impl Answer<'_> {
                 .head(|bytes| framing::response(bytes, method))
                 .await;
             let Some((response, head)) = head? else {
-                let words = "Could not make request to target: Docker Engine closed the connection";
-                refuse(self.client, &Refusal::failed(words), method, asked).await?;
+                let message =
+                    "Could not make request to target: Docker Engine closed the connection";
+                refuse(self.client, &Refusal::failed(message), method, asked).await?;
                 return Ok((Body::Length(0), Next::End));
             };
             if !response.is_interim() {
@@ -267,6 +284,7 @@ impl Answer<'_> {
             self.client.write_all(&head).await?;
             self.client.flush().await?;
         };
+
         if response.is_success() {
             if let Call::Start(container) | Call::Restart(container) = &asked.call
                 && let Err(refusal) = self.changes.joins().joined(container).await
@@ -278,10 +296,11 @@ impl Answer<'_> {
                 return self.describe(&head, response.body, asked).await;
             }
         }
+
         self.client.write_all(&head).await?;
         self.client.flush().await?;
         if response.body == Body::UntilEnd {
-            self.talk.freed.notify_one();
+            self.state.became_raw.notify_one();
         }
         relay(self.engine, self.client, Rest::new(response.body)).await?;
         if response.body == Body::UntilEnd {
@@ -315,8 +334,8 @@ async fn refuse(
     method: &str,
     asked: &Asked,
 ) -> io::Result<()> {
-    tracing::debug!(status = refusal.status, "{}", refusal.words);
-    send(client, &refusal.message(method, asked.version)).await
+    tracing::debug!(status = refusal.status, "{}", refusal.message);
+    send(client, &refusal.response(method, asked.version)).await
 }
 
 async fn send(client: &mut Sink, bytes: &[u8]) -> io::Result<()> {

@@ -30,8 +30,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The interval between checks whether a waiting container has its interface.
-const LOOK_PERIOD: Duration = Duration::from_millis(250);
-const LOOK_PERIOD_MIN: Duration = Duration::from_millis(10);
+const CHECK_PERIOD: Duration = Duration::from_millis(250);
+const CHECK_PERIOD_MIN: Duration = Duration::from_millis(10);
 
 /// The number of exited containers that are remembered.
 const JOINED_KEPT: usize = 512;
@@ -51,7 +51,7 @@ struct Progress {
 #[derive(Clone)]
 pub(super) struct Joins {
     jobs: Arc<Mutex<Jobs>>,
-    shell: Arc<Shell>,
+    attacher: Arc<Attacher>,
     tasks: Tasks,
 }
 
@@ -65,8 +65,8 @@ struct Jobs {
 impl Jobs {
     /// Removes a container's job. With `pid`, it does so only if the job is for that process.
     fn remove(&mut self, id: &str, pid: Option<u32>) -> Option<Job> {
-        let is_meant = |job: &Job| pid.is_none_or(|pid| job.pid == pid);
-        if !self.by_id.get(id).is_some_and(is_meant) {
+        let is_match = |job: &Job| pid.is_none_or(|pid| job.pid == pid);
+        if !self.by_id.get(id).is_some_and(is_match) {
             return None;
         }
         let job = self.by_id.remove(id)?;
@@ -88,7 +88,7 @@ struct Job {
 }
 
 /// The services and options that attaching uses.
-struct Shell {
+struct Attacher {
     endpoints: Endpoints,
     docker: Docker,
     options: Arc<ProxyOptions>,
@@ -102,7 +102,7 @@ impl Joins {
         options: Arc<ProxyOptions>,
         projects: &Arc<Projects>,
     ) -> Self {
-        let shell = Shell {
+        let attacher = Attacher {
             endpoints: context.endpoints.clone(),
             docker,
             options,
@@ -110,7 +110,7 @@ impl Joins {
         };
         Self {
             jobs: Arc::default(),
-            shell: Arc::new(shell),
+            attacher: Arc::new(attacher),
             tasks: context.tasks.clone(),
         }
     }
@@ -128,7 +128,7 @@ impl Joins {
         if has_started
             || task::run_blocking(move || process::is_waiting(pid)).await
             || self
-                .shell
+                .attacher
                 .endpoints
                 .has_placeholder(&container.id, pid)
                 .await
@@ -148,52 +148,57 @@ impl Joins {
     /// the error for the client that started it.
     pub(super) async fn joined(&self, reference: &str) -> Result<(), Refusal> {
         let since = clock::now();
-        let mut container = match self.shell.docker.inspect(reference).await {
+        let mut container = match self.attacher.docker.inspect(reference).await {
             Ok(container) => container,
             // The container has already been removed.
             Err(DockerError::NoSuchContainer(_)) => return Ok(()),
             Err(error) => return Err(Refusal::failed(error)),
         };
-        let (id, pid) = (container.id.clone(), container.pid);
+        let id = container.id.clone();
+        let pid = container.pid;
         let limit = timeout::limit_ms(container.variable(docker::PATIENCE).map(str::as_bytes));
         let limit = limit.map(Duration::from_millis);
+
         loop {
             let Some(mut progress) = self.join(container) else {
                 return Ok(());
             };
-            let mut hopeless = None;
+
+            let mut mismatch = None;
             tokio::select! {
-            words = self.shell.passphrase_mismatch(limit) => hopeless = Some(words),
-                            // This also returns if the job is cancelled.
-                            _ = progress.wait_for(|now| now.tried.is_some()) => {}
-                            // The wait program exits by itself, and the container's restart policy then applies.
-                            words = is_left_without_interface(pid, limit, since) => {
-                                return Err(Refusal::failed(words));
-                            }
-                        }
+                message = self.attacher.passphrase_mismatch(limit) => mismatch = Some(message),
+                // This also returns if the job is cancelled.
+                _ = progress.wait_for(|progress| progress.tried.is_some()) => {}
+                // The wait program exits by itself, and the container's restart policy then applies.
+                message = is_left_without_interface(pid, limit, since) => {
+                    return Err(Refusal::failed(message));
+                }
+            }
+
             let Progress { is_released, tried } = progress.borrow().clone();
-            let words = match tried {
+            let failure = match tried {
                 Some(Ok(())) => return Ok(()),
-                Some(Err(words)) => Some(words),
-                None => hopeless,
+                Some(Err(failure)) => Some(failure),
+                None => mismatch,
             };
-            let now = self.shell.docker.inspect(&id).await;
-            let now = now.ok().filter(|now| now.pid == pid);
-            match (now, words) {
-                (Some(_), Some(words)) => {
+
+            let current = self.attacher.docker.inspect(&id).await;
+            let current = current.ok().filter(|current| current.pid == pid);
+            match (current, failure) {
+                (Some(_), Some(failure)) => {
                     let job = self.jobs().remove(&id, pid);
                     drop(job);
-                    if let Err(error) = self.shell.docker.kill(&id).await {
+                    if let Err(error) = self.attacher.docker.kill(&id).await {
                         tracing::warn!(id, %error, "cannot stop a container that failed to join the network");
                     }
-                    return Err(Refusal::failed(words));
+                    return Err(Refusal::failed(failure));
                 }
                 // The job was cancelled for the exit of an earlier run, so retry.
-                (Some(now), None) => container = now,
+                (Some(current), None) => container = current,
                 // The container's own command ran and exited.
                 (None, _) if is_released => return Ok(()),
-                (None, words) => {
-                    return Err(Refusal::failed(words.unwrap_or_else(|| ENDED.to_owned())));
+                (None, failure) => {
+                    return Err(Refusal::failed(failure.unwrap_or_else(|| ENDED.to_owned())));
                 }
             }
         }
@@ -204,7 +209,7 @@ impl Joins {
         let progress = self.jobs().by_id.get(id).map(|job| job.progress.clone());
         if let Some(mut progress) = progress {
             // The job may be cancelled instead.
-            let _ = progress.wait_for(|now| now.tried.is_some()).await;
+            let _ = progress.wait_for(|progress| progress.tried.is_some()).await;
         }
     }
 
@@ -216,25 +221,27 @@ impl Joins {
             return Some(job.progress.clone());
         }
         let mut joined = jobs.joined.iter();
-        if joined.any(|(id, before)| *id == container.id && *before == pid) {
+        if joined.any(|(id, joined_pid)| *id == container.id && *joined_pid == pid) {
             return None;
         }
-        let (told, progress) = watch::channel(Progress::default());
+
+        let (reporter, progress) = watch::channel(Progress::default());
         let id = container.id.clone();
-        let joining = Arc::clone(&self.shell).join(container, pid, told);
+        let joining = Arc::clone(&self.attacher).join(container, pid, reporter);
         let job = Job {
             pid,
             progress: progress.clone(),
             _task: self.tasks.spawn("join a container", joining),
         };
-        let before = jobs.by_id.insert(id, job);
+        let replaced = jobs.by_id.insert(id, job);
+        // The replaced job is dropped outside the lock.
         drop(jobs);
-        drop(before);
+        drop(replaced);
         Some(progress)
     }
 }
 
-impl Shell {
+impl Attacher {
     /// Returns an error message if, after half of `limit`, there are no addresses because passphrases differ. A peer that is
     /// merely absent may still come, so containers keep waiting for it.
     async fn passphrase_mismatch(&self, limit: Option<Duration>) -> String {
@@ -258,25 +265,26 @@ impl Shell {
         self: Arc<Self>,
         mut container: Container,
         pid: u32,
-        told: watch::Sender<Progress>,
+        reporter: watch::Sender<Progress>,
     ) {
         let mut pause = PAUSE_MIN;
         loop {
-            let tried = self.try_to_join(&container, pid, &told).await;
+            let tried = self.try_to_join(&container, pid, &reporter).await;
             let is_done = tried.is_ok();
             if let Err(error) = &tried {
                 let name = &container.name;
                 tracing::warn!(name, "container did not join the network: {error}");
             }
             // The result stays available until the container exits.
-            told.send_modify(|now| now.tried = Some(tried));
+            reporter.send_modify(|progress| progress.tried = Some(tried));
             if is_done {
                 return;
             }
+
             tokio::time::sleep(pause).await;
             pause = pause.mul_f32(1.5).min(PAUSE_MAX);
             match self.docker.inspect(&container.id).await {
-                Ok(now) if now.pid == Some(pid) => container = now,
+                Ok(current) if current.pid == Some(pid) => container = current,
                 Ok(_) | Err(DockerError::NoSuchContainer(_)) => return,
                 Err(error) => tracing::debug!(%error, "container not looked at"),
             }
@@ -310,7 +318,7 @@ impl Shell {
         &self,
         container: &Container,
         pid: u32,
-        told: &watch::Sender<Progress>,
+        reporter: &watch::Sender<Progress>,
     ) -> Result<(), String> {
         let asked = match container.addresses(self.options.gives_unasked) {
             Ok(asked) => asked,
@@ -325,6 +333,7 @@ impl Shell {
         } else {
             asked
         };
+
         let mut cidrs = Vec::new();
         for item in &asked {
             let failed = |error: &dyn std::fmt::Display| format!("for \"{item}\": {error}");
@@ -338,15 +347,17 @@ impl Shell {
             };
             match reserved.await {
                 // An address may be named in both families.
-                Ok(reserved) if reserved.cidrs.iter().all(|it| cidrs.contains(it)) => {}
+                Ok(reserved) if reserved.cidrs.iter().all(|cidr| cidrs.contains(cidr)) => {}
                 Ok(reserved) => cidrs.extend(reserved.cidrs),
                 Err(error) if has_ended(&error) => return Err(ENDED.to_owned()),
                 Err(EndpointError::Target(error)) => return Err(error.to_string()),
                 Err(error) => return Err(failed(&error)),
             }
         }
+
         let addresses = cidrs.iter().map(|cidr| cidr.address()).collect();
         self.prepare_names(container, addresses).await?;
+
         let request = Request {
             multicast_route: self.options.multicast_route
                 || task::run_blocking(move || process::wants_route(pid)).await,
@@ -356,9 +367,10 @@ impl Shell {
                 WaitPolicy::Short,
             )
         };
+
         let added = async {
             let target = self.endpoints.locate(&container.id).await?;
-            told.send_modify(|now| now.is_released = true);
+            reporter.send_modify(|progress| progress.is_released = true);
             self.endpoints.add(&target, request).await
         };
         match added.await {
@@ -392,7 +404,7 @@ async fn is_left_without_interface(
         if !process::lacks_interface(pid, DEFAULT_INTERFACE) {
             since = clock::now();
         }
-        tokio::time::sleep(LOOK_PERIOD.min(left.max(LOOK_PERIOD_MIN))).await;
+        tokio::time::sleep(CHECK_PERIOD.min(left.max(CHECK_PERIOD_MIN))).await;
     }
     format!("no interface after {limit:.1?}: see 'weft log'")
 }

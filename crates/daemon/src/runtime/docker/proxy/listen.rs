@@ -63,6 +63,7 @@ impl Sockets {
             let access = Follower::new(&options.tls, engine.cloned()).await;
             sockets.access = Some(access.context("Could not start proxy")?);
         }
+
         for address in &options.listen {
             let listener = bind(address)
                 .await
@@ -85,6 +86,7 @@ impl Sockets {
             sockets.addresses.push(shown);
             sockets.listeners.push((listener, access));
         }
+
         // Clients use the first address, and sorting puts TCP first.
         sockets.addresses.sort();
         Ok(sockets)
@@ -122,16 +124,17 @@ async fn bind(address: &str) -> io::Result<Listener> {
 
 /// Gives a socket the owner and mode of Docker Engine's socket, so that exactly the same users can connect.
 pub(super) fn copy_permissions(socket: &Path, engine: Option<&Path>) -> io::Result<()> {
-    let likeness = engine.and_then(|engine| std::fs::metadata(engine).ok());
-    let (owner, mode) = match likeness {
-        Some(engine) => ((engine.uid(), engine.gid()), engine.mode() & 0o777),
-        None => ((0, 0), OWN_MODE),
+    let engine = engine.and_then(|engine| std::fs::metadata(engine).ok());
+    let (uid, gid, mode) = match engine {
+        Some(engine) => (engine.uid(), engine.gid(), engine.mode() & 0o777),
+        None => (0, 0, OWN_MODE),
     };
-    let now = std::fs::metadata(socket)?;
-    if (now.uid(), now.gid()) != owner {
+
+    let current = std::fs::metadata(socket)?;
+    if (current.uid(), current.gid()) != (uid, gid) {
         // Restrict the mode first, so that the new group never has the old group's permissions.
         std::fs::set_permissions(socket, std::fs::Permissions::from_mode(OWN_MODE))?;
-        chown(socket, Some(owner.0), Some(owner.1))?;
+        chown(socket, Some(uid), Some(gid))?;
     }
     std::fs::set_permissions(socket, std::fs::Permissions::from_mode(mode))
 }
@@ -167,8 +170,9 @@ async fn serve_client(
     access: Option<watch::Receiver<Access>>,
 ) {
     let Some(mut access) = access else {
-        return converse(changes, halves).await;
+        return serve_admitted(changes, halves).await;
     };
+
     // The Engine may have started since it was last inspected.
     let opened = tokio::time::timeout(2 * RETRY_PAUSE, access.wait_for(Access::is_open)).await;
     let tls = match opened.ok().and_then(Result::ok).as_deref() {
@@ -176,9 +180,10 @@ async fn serve_client(
         Some(Access::Plain) => None,
         Some(Access::Tls { acceptor, .. }) => Some(acceptor.clone()),
     };
+
     let serving = async {
-        if let Some(halves) = secured(halves, tls).await {
-            converse(changes, halves).await;
+        if let Some(halves) = wrap_in_tls(halves, tls).await {
+            serve_admitted(changes, halves).await;
         }
     };
     // A restarted Engine may have stricter TLS settings, so a connection ends when the policy changes.
@@ -189,7 +194,7 @@ async fn serve_client(
 }
 
 /// Serves an admitted client. The state is boxed, so that clients which are not admitted yet cost little.
-async fn converse(changes: Arc<Changes>, halves: Halves) {
+async fn serve_admitted(changes: Arc<Changes>, halves: Halves) {
     Box::pin(Connection::new(changes, halves).run()).await;
 }
 
@@ -211,12 +216,13 @@ async fn accept(listener: &Listener) -> io::Result<Halves> {
 }
 
 /// Wraps a connection in TLS, if `tls` is given. Returns `None` if the handshake fails or times out.
-async fn secured(halves: Halves, tls: Option<TlsAcceptor>) -> Option<Halves> {
+async fn wrap_in_tls(halves: Halves, tls: Option<TlsAcceptor>) -> Option<Halves> {
     let Some(tls) = tls else {
         return Some(halves);
     };
-    let plain = tokio::io::join(halves.0, halves.1);
-    let handshake = in_turn(&HANDSHAKES, || Box::pin(tls.accept(plain)));
+    let (reader, writer) = halves;
+    let plain = tokio::io::join(reader, writer);
+    let handshake = with_slot(&HANDSHAKES, || Box::pin(tls.accept(plain)));
     match handshake.await? {
         Ok(stream) => {
             let (reader, writer) = tokio::io::split(stream);
@@ -237,13 +243,13 @@ async fn secured(halves: Halves, tls: Option<TlsAcceptor>) -> Option<Halves> {
     }
 }
 
-/// Runs a handshake when it has one of the `places`. Returns `None` at its timeout, which is shorter while no place is
+/// Runs a handshake when it has one of the `slots`. Returns `None` at its timeout, which is shorter while no slot is
 /// free, so that silent clients cannot keep the others out.
-async fn in_turn<F: Future>(places: &Semaphore, begin: impl FnOnce() -> F) -> Option<F::Output> {
-    let _place = places.acquire().await.ok()?;
+async fn with_slot<F: Future>(slots: &Semaphore, begin: impl FnOnce() -> F) -> Option<F::Output> {
+    let _slot = slots.acquire().await.ok()?;
     let crowded = async {
         tokio::time::sleep(CROWDED_HANDSHAKE_MAX).await;
-        while places.available_permits() > 0 {
+        while slots.available_permits() > 0 {
             tokio::time::sleep(CROWDED_HANDSHAKE_MAX).await;
         }
     };
@@ -263,10 +269,11 @@ mod tests {
 
     #[tokio::test]
     async fn a_silent_client_gives_its_place_to_one_that_waits() {
-        let (places, start) = (Semaphore::new(1), clock::now());
+        let slots = Semaphore::new(1);
+        let start = clock::now();
         let (silent, waited) = tokio::join!(
-            in_turn(&places, pending::<()>),
-            in_turn(&places, || ready(clock::now() - start))
+            with_slot(&slots, pending::<()>),
+            with_slot(&slots, || ready(clock::now() - start))
         );
         assert_eq!(silent, None);
         let waited = waited.expect("it had its turn");

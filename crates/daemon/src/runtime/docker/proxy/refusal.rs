@@ -6,13 +6,13 @@ use docker::rewrite::RewriteError;
 use crate::runtime::docker::client::DockerError;
 
 /// The first API version whose errors are JSON.
-const COMPLAINS_IN_JSON: Version = (1, 24);
+const FIRST_WITH_JSON_ERRORS: Version = (1, 24);
 
 /// A response that the proxy itself generates in place of passing a request on. Nearly all are errors.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Refusal {
     pub(super) status: u16,
-    pub(super) words: String,
+    pub(super) message: String,
 }
 
 impl From<DockerError> for Refusal {
@@ -20,7 +20,7 @@ impl From<DockerError> for Refusal {
         let is_unknown = matches!(error, DockerError::NoSuchContainer(_));
         Self {
             status: if is_unknown { 404 } else { 500 },
-            words: error.to_string(),
+            message: error.to_string(),
         }
     }
 }
@@ -30,22 +30,22 @@ impl From<RewriteError> for Refusal {
         let is_conflict = matches!(error, RewriteError::Reserved(_));
         Self {
             status: if is_conflict { 400 } else { 500 },
-            words: error.to_string(),
+            message: error.to_string(),
         }
     }
 }
 
 impl Refusal {
     /// Creates a 500 response, for a failure in the proxy.
-    pub(super) fn failed(words: impl ToString) -> Self {
+    pub(super) fn failed(message: impl ToString) -> Self {
         Self {
             status: 500,
-            words: words.to_string(),
+            message: message.to_string(),
         }
     }
 
     /// Returns the HTTP response for a request with this method and API version.
-    pub(super) fn message(&self, method: &str, version: Option<Version>) -> Vec<u8> {
+    pub(super) fn response(&self, method: &str, version: Option<Version>) -> Vec<u8> {
         let phrase = match self.status {
             200 => "OK",
             400 => "Bad Request",
@@ -54,14 +54,17 @@ impl Refusal {
             503 => "Service Unavailable",
             _ => "Internal Server Error",
         };
-        let is_old = version.is_some_and(|version| version < COMPLAINS_IN_JSON);
+
+        let is_old = version.is_some_and(|version| version < FIRST_WITH_JSON_ERRORS);
         let (kind, body) = if is_old {
-            ("text/plain; charset=utf-8", format!("{}\n", self.words))
+            ("text/plain; charset=utf-8", format!("{}\n", self.message))
         } else {
-            let body = serde_json::json!({ "message": self.words });
+            let body = serde_json::json!({ "message": self.message });
             ("application/json", format!("{body}\n"))
         };
-        let (status, length) = (self.status, body.len());
+
+        let status = self.status;
+        let length = body.len();
         let head = format!(
             "HTTP/1.1 {status} {phrase}\r\nContent-Type: {kind}\r\nContent-Length: {length}\r\n\r\n"
         );

@@ -28,8 +28,8 @@ impl Share {
         let covered = PIECE_BYTES + self.held.as_ref().map_or(0, SemaphorePermit::num_permits);
         let missing = u32::try_from(bytes.saturating_sub(covered)).unwrap_or(u32::MAX);
         let mut more = self.budget.try_acquire_many(missing).map_err(|_| {
-            let words = "too many large messages are in progress: try again later";
-            io::Error::new(io::ErrorKind::OutOfMemory, words)
+            let message = "too many large messages are in progress: try again later";
+            io::Error::new(io::ErrorKind::OutOfMemory, message)
         })?;
         if let Some(held) = self.held.take() {
             more.merge(held);
@@ -69,10 +69,11 @@ impl Source {
     }
 
     /// Marks `length` bytes as consumed.
-    pub(super) fn use_up(&mut self, length: usize) {
+    pub(super) fn consume(&mut self, length: usize) {
         self.start = (self.start + length).min(self.end);
         if self.start == self.end {
-            (self.start, self.end) = (0, 0);
+            self.start = 0;
+            self.end = 0;
         }
     }
 
@@ -84,13 +85,16 @@ impl Source {
     /// Reads more bytes; returns false at EOF. It is cancel-safe.
     pub(super) async fn fill(&mut self) -> io::Result<bool> {
         if self.end == self.buffer.len() {
+            // Move the unconsumed bytes to the front, and double the buffer if they fill more than half of it.
             self.buffer.copy_within(self.start..self.end, 0);
-            (self.start, self.end) = (0, self.end - self.start);
+            self.end -= self.start;
+            self.start = 0;
             if self.end * 2 > self.buffer.len() {
                 self.share.cover(self.buffer.len() * 2)?;
                 self.buffer.resize(self.buffer.len() * 2, 0);
             }
         }
+
         let read = self.reader.read(&mut self.buffer[self.end..]).await?;
         self.end += read;
         Ok(read > 0)
@@ -104,7 +108,7 @@ impl Source {
         loop {
             if let Some((head, length)) = parse(self.bytes()).map_err(io::Error::other)? {
                 let bytes = self.bytes()[..length].to_vec();
-                self.use_up(length);
+                self.consume(length);
                 return Ok(Some((head, bytes)));
             }
             if !self.fill().await? {
@@ -123,10 +127,11 @@ impl Source {
         mut rest: Rest,
         bytes_max: usize,
     ) -> io::Result<Option<Vec<u8>>> {
-        let (mut body, mut share) = (Vec::new(), Share::new(self.share.budget));
+        let mut body = Vec::new();
+        let mut share = Share::new(self.share.budget);
         loop {
             let read = rest.read(self.bytes(), |content| body.extend_from_slice(content));
-            self.use_up(read.map_err(io::Error::other)?);
+            self.consume(read.map_err(io::Error::other)?);
             if body.len() > bytes_max {
                 return Ok(None);
             }
@@ -149,7 +154,7 @@ pub(super) async fn relay(from: &mut Source, to: &mut Sink, mut rest: Rest) -> i
         if length > 0 {
             to.write_all(&from.bytes()[..length]).await?;
             to.flush().await?;
-            from.use_up(length);
+            from.consume(length);
         }
         if rest.is_over() {
             return Ok(());
@@ -166,34 +171,41 @@ pub(super) async fn relay(from: &mut Source, to: &mut Sink, mut rest: Rest) -> i
 
 /// The state that the two directions of an exchange share.
 #[derive(Default)]
-pub(super) struct Talk {
+pub(super) struct ExchangeState {
     /// Notified when the connection becomes a raw stream, on which the client may send anything.
-    pub(super) freed: Notify,
+    pub(super) became_raw: Notify,
     /// Set when the whole request has been sent.
     pub(super) sent: std::sync::atomic::AtomicBool,
 }
 
 /// Relays the client's side of an exchange: the rest of its request and, once the Engine has switched to a raw stream,
 /// all that follows. The client's EOF is forwarded at any time, so that the Engine cancels the request.
-pub(super) async fn speak(from: &mut Source, to: &mut Sink, rest: Rest, talk: &Talk) {
+pub(super) async fn relay_request(
+    from: &mut Source,
+    to: &mut Sink,
+    rest: Rest,
+    state: &ExchangeState,
+) {
     if relay(from, to, rest).await.is_err() {
         return;
     }
-    talk.sent.store(true, std::sync::atomic::Ordering::Release);
-    let mut is_over = false;
+    state.sent.store(true, std::sync::atomic::Ordering::Release);
+
+    let mut is_client_closed = false;
     loop {
-        let is_deaf = is_over || from.is_full();
+        let is_reading_paused = is_client_closed || from.is_full();
         tokio::select! {
-            () = talk.freed.notified() => break,
-            more = from.fill(), if !is_deaf => if !matches!(more, Ok(true)) {
-                is_over = true;
+            () = state.became_raw.notified() => break,
+            more = from.fill(), if !is_reading_paused => if !matches!(more, Ok(true)) {
+                is_client_closed = true;
                 // The Engine may have disconnected too.
                 let _ = to.shutdown().await;
             },
         }
     }
+
     let endless = Rest::new(docker::framing::Body::UntilEnd);
-    if !is_over && relay(from, to, endless).await.is_ok() {
+    if !is_client_closed && relay(from, to, endless).await.is_ok() {
         let _ = to.shutdown().await;
     }
 }

@@ -23,7 +23,7 @@ const DIRECTORIES: [&str; 3] = ["w", "w-nomcast", "w-noop"];
 /// each with the name of the Weft directory that it corresponds to.
 pub(crate) const FOREIGN_DIRECTORIES: &str = "wait_directories";
 /// The interval between checks that those directories exist. They are volumes, removed with Weave Net's containers.
-const LOOK_EVERY: Duration = Duration::from_secs(2);
+const CHECK_PERIOD: Duration = Duration::from_secs(2);
 
 /// Returns whether an entry of the state directory is a directory of the wait program.
 pub fn is_program_directory(name: &OsStr) -> bool {
@@ -61,9 +61,10 @@ impl WaitPrograms {
     }
 
     pub(super) fn install(&self, multicast_route: bool) -> anyhow::Result<()> {
-        DIRECTORIES
-            .iter()
-            .try_for_each(|name| install_program(&self.state_dir.join(name), name, multicast_route))
+        for name in DIRECTORIES {
+            install_program(&self.state_dir.join(name), name, multicast_route)?;
+        }
+        Ok(())
     }
 
     /// Lets the user who owns the socket of a rootless Engine pass through the state directory.
@@ -121,7 +122,7 @@ pub(super) struct Foreign {
 impl Foreign {
     pub(super) async fn keep(self: Arc<Self>) {
         loop {
-            tokio::time::sleep(LOOK_EVERY).await;
+            tokio::time::sleep(CHECK_PERIOD).await;
             self.put_back();
         }
     }
@@ -152,9 +153,10 @@ pub fn install_program(directory: &Path, name: &str, multicast_route: bool) -> a
 /// Writes the wait program atomically, unless it is already there. Running processes keep the old file.
 fn install(directory: &Path, program: &[u8]) -> io::Result<()> {
     let path = directory.join("w");
-    if fs::read(&path).is_ok_and(|there| there == program) {
+    if fs::read(&path).is_ok_and(|existing| existing == program) {
         return set_mode(&[directory, &path]);
     }
+
     let mut builder = fs::DirBuilder::new();
     builder.recursive(true).mode(MODE).create(directory)?;
     let fresh = directory.join("w.new");
@@ -167,6 +169,7 @@ fn install(directory: &Path, program: &[u8]) -> io::Result<()> {
         .open(&fresh)?;
     file.write_all(program)?;
     drop(file);
+
     set_mode(&[directory, &fresh])?;
     fs::rename(fresh, path)
 }

@@ -51,7 +51,7 @@ pub(super) async fn inspect(socket: Option<EngineSocket>) -> anyhow::Result<Engi
 /// Inspects an Engine reached by TCP. It uses no TLS, because Weft's client has none. The TLS settings of a local
 /// Engine still apply, as they show what this host requires.
 fn behind_tcp() -> anyhow::Result<Engine> {
-    let local: anyhow::Result<Vec<_>> = local_engines().into_iter().map(of_process).collect();
+    let local: anyhow::Result<Vec<_>> = local_engines().into_iter().map(inspect_process).collect();
     let remote = Engine {
         process: None,
         tls: None,
@@ -83,13 +83,13 @@ pub fn local_engine_tls() -> Option<[PathBuf; 3]> {
 fn behind_socket(socket: &Path, listener: u32) -> anyhow::Result<Engine> {
     let shown = socket.display();
     if is_engine(listener) {
-        return of_process(listener);
+        return inspect_process(listener);
     }
     // With socket activation, systemd is the listener.
     let mut activated = local_engines();
     activated.retain(|pid| variable(*pid, "LISTEN_FDS").is_some());
     match activated[..] {
-        [pid] => of_process(pid),
+        [pid] => inspect_process(pid),
         [] => bail!("no {PROGRAM} process was found behind {shown}"),
         _ => bail!("several {PROGRAM} processes may be behind {shown}"),
     }
@@ -127,7 +127,7 @@ fn variable(pid: u32, name: &str) -> Option<String> {
         .filter(|value| !value.is_empty())
 }
 
-fn of_process(pid: u32) -> anyhow::Result<Engine> {
+fn inspect_process(pid: u32) -> anyhow::Result<Engine> {
     let id = Pid::from_raw(pid.cast_signed()).context("the process has no ID")?;
     // Opened first, so that the caller notices if the process ends while it is read.
     let process = Some(pidfd_open(id, PidfdFlags::empty()).context("Docker Engine has exited")?);
@@ -135,11 +135,13 @@ fn of_process(pid: u32) -> anyhow::Result<Engine> {
     if words.is_empty() {
         bail!("Docker Engine is shutting down");
     }
+
     // The Engine may be in another mount namespace.
     let our_path = |path: &Path| match path.strip_prefix("/") {
         Ok(rest) => PathBuf::from(format!("/proc/{pid}/root")).join(rest),
         Err(_) => PathBuf::from(format!("/proc/{pid}/cwd")).join(path),
     };
+
     let home = PathBuf::from(variable(pid, "HOME").unwrap_or_else(|| "/root".to_owned()));
     let named = flag(&words, "config-file", None).map(PathBuf::from);
     let usual = || match variable(pid, "ROOTLESSKIT_STATE_DIR") {
@@ -160,11 +162,13 @@ fn of_process(pid: u32) -> anyhow::Result<Engine> {
         Ok((bytes, changed_at)) => parse_config(&bytes).map(|config| (config, changed_at)),
     };
     let (config, changed_at) = config.with_context(|| format!("reading {}", path.display()))?;
+
     let directory = variable(pid, "DOCKER_CERT_PATH").or_else(|| variable(pid, "DOCKER_CONFIG"));
     let directory = directory.map_or_else(|| home.join(".docker"), PathBuf::from);
     let tls = tls_of(&words, &config, |path, usual| {
         our_path(&path.map_or_else(|| directory.join(usual), PathBuf::from))
     });
+
     let verifies = tls.as_ref().is_some_and(|tls| tls.authority.is_some());
     if !verifies
         && changed_at > started_at(pid).context("Docker Engine has exited")? + START_TIME_ERROR
@@ -190,7 +194,9 @@ fn read_as(pid: u32, path: &Path) -> std::io::Result<(Vec<u8>, Duration)> {
         Mode::empty(),
         ResolveFlags::IN_ROOT,
     )?;
-    let (file, mut bytes) = (File::from(file), Vec::new());
+
+    let file = File::from(file);
+    let mut bytes = Vec::new();
     linux::system::file::read_into(&file, CONFIG_BYTES_MAX, &mut bytes)?;
     let changed_at = file.metadata()?.modified()?.duration_since(UNIX_EPOCH);
     Ok((bytes, changed_at.unwrap_or_default()))
@@ -200,7 +206,8 @@ fn read_as(pid: u32, path: &Path) -> std::io::Result<(Vec<u8>, Duration)> {
 fn started_at(pid: u32) -> Option<Duration> {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
     // Field 22 of proc_pid_stat(5), in clock ticks since the boot. The name before it may contain anything.
-    let ticks: u64 = stat.rsplit_once(") ")?.1.split(' ').nth(19)?.parse().ok()?;
+    let (_, after_name) = stat.rsplit_once(") ")?;
+    let ticks: u64 = after_name.split(' ').nth(19)?.parse().ok()?;
     let after_boot = Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second());
     let uptime = Duration::try_from(clock_gettime(ClockId::Boottime)).ok()?;
     Some(clock::unix_time().saturating_sub(uptime) + after_boot)
@@ -265,7 +272,8 @@ mod tests {
 
     #[test]
     fn flags_and_settings_mean_what_they_mean_to_docker() {
-        let (verifying, anonymous) = (Some("ca.pem cert.pem key.pem"), Some("cert.pem key.pem"));
+        let verifying = Some("ca.pem cert.pem key.pem");
+        let anonymous = Some("cert.pem key.pem");
         for (line, config, expected) in [
             ("dockerd -H fd://", " \n", None),
             ("dockerd --tls=false --tlscert /b", "{}", None),

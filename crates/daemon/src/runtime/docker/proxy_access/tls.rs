@@ -30,6 +30,7 @@ pub(super) fn acceptor(options: &TlsOptions) -> anyhow::Result<TlsAcceptor> {
             config.with_client_cert_verifier(verifier.build().context(unread)?)
         }
     };
+
     let pair = || -> anyhow::Result<ServerConfig> {
         let chain = certificates(&options.certificate)?;
         let key = PrivateKeyDer::from_pem_slice(&read(&options.key)?);

@@ -49,10 +49,8 @@ async fn serve(
             tls::certificates(&directory.join("ca.crt"))?,
             PrivateKeyDer::from_pem_file(directory.join("key"))?,
         )?;
-    let (acceptor, listener) = (
-        TlsAcceptor::from(Arc::new(config)),
-        TcpListener::bind("127.0.0.1:0").await?,
-    );
+    let acceptor = TlsAcceptor::from(Arc::new(config));
+    let listener = TcpListener::bind("127.0.0.1:0").await?;
     let client = Client {
         host: "127.0.0.1".to_owned(),
         port: listener.local_addr()?.port(),

@@ -60,18 +60,23 @@ impl Verifier {
                 algorithms,
             )
         };
+
         let verified = verify(original, self.algorithms.all);
         let is_ca = verified.as_ref().is_err_and(is_about_ca_flag);
         let Some(copy) = &is_ca.then(|| without_ca_flag(original)).flatten() else {
             return verified;
         };
+
         let algorithms = self.algorithms.all.iter();
-        let algorithms = Vec::from_iter(algorithms.map(|&inner| OfOriginal {
+        let algorithms = Vec::from_iter(algorithms.map(|&inner| OriginalSignature {
             inner,
             original,
             copy,
         }));
-        verify(copy, &Vec::from_iter(algorithms.iter().map(|it| it as _)))
+        verify(
+            copy,
+            &Vec::from_iter(algorithms.iter().map(|algorithm| algorithm as _)),
+        )
     }
 }
 
@@ -132,20 +137,22 @@ fn without_ca_flag(der: &[u8]) -> Option<Vec<u8>> {
             _ => None,
         }
     };
-    let (at, mut copy) = ((0..der.len()).find_map(flag_at)?, der.to_vec());
-    copy[at] = 0;
+
+    let flag_offset = (0..der.len()).find_map(flag_at)?;
+    let mut copy = der.to_vec();
+    copy[flag_offset] = 0;
     Some(copy)
 }
 
 /// An algorithm that verifies the signed part of `original` when it is asked about that of `copy`.
 #[derive(Debug)]
-struct OfOriginal<'a> {
+struct OriginalSignature<'a> {
     inner: &'a dyn SignatureVerificationAlgorithm,
     original: &'a [u8],
     copy: &'a [u8],
 }
 
-impl SignatureVerificationAlgorithm for OfOriginal<'_> {
+impl SignatureVerificationAlgorithm for OriginalSignature<'_> {
     fn verify_signature(
         &self,
         key: &[u8],
@@ -153,9 +160,9 @@ impl SignatureVerificationAlgorithm for OfOriginal<'_> {
         signature: &[u8],
     ) -> Result<(), InvalidSignature> {
         // The signed part follows the certificate's tag and length.
-        let mut places = (2..=4).map(|start| start..start + message.len());
-        let place = places.find(|it| self.copy.get(it.clone()) == Some(message));
-        let message = place.map_or(message, |it| &self.original[it]);
+        let mut ranges = (2..=4).map(|start| start..start + message.len());
+        let signed_range = ranges.find(|range| self.copy.get(range.clone()) == Some(message));
+        let message = signed_range.map_or(message, |range| &self.original[range]);
         self.inner.verify_signature(key, message, signature)
     }
 
@@ -219,7 +226,8 @@ mod tests {
             ("client", "root", false),
             ("client", "client", false),
         ] {
-            let (chain, verifier) = (read(sent), Verifier::new(read(trusted)));
+            let chain = read(sent);
+            let verifier = Verifier::new(read(trusted));
             let accepts = |leaf: &CertificateDer<'_>, name: &str, hours: i64| {
                 let seconds = clock::unix_time()
                     .as_secs()
