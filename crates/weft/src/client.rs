@@ -1,4 +1,4 @@
-//! Talking to the daemon.
+//! The client of the daemon's HTTP API.
 
 pub(crate) mod diagnose;
 pub(crate) mod timeout;
@@ -25,14 +25,14 @@ use crate::base::output::{print, print_json};
 use crate::base::variables::{self, HTTP_ADDR, run_dir};
 use crate::weave_net;
 
-/// What the allocator is waited for: the daemon says why.
+/// The argument of [`Client::waiting`] for a request that waits for IPAM. The daemon then supplies the reason.
 pub(crate) const ADDRESSES: &str = "addresses";
 /// How many handovers in a row may interrupt one request.
 const REPEATS_MAX: usize = 10;
 /// Content type of forms.
 const FORM: &str = "application/x-www-form-urlencoded";
 
-/// Sends a request to an address the user names; else to the daemon's socket and, if that is not to be had, to its usual
+/// Sends a request to the address that the user has set. Without one, it tries the daemon's socket, and then the default
 /// TCP address.
 pub(crate) fn send(
     request: impl Fn(Endpoint) -> Result<Response, RequestError>,
@@ -44,19 +44,22 @@ pub(crate) fn send(
             Endpoint::Tcp(address)
         });
     }
+
     let by_tcp = || request(Endpoint::Tcp(api::DEFAULT_HTTP_ADDR.to_owned()));
     match request(Endpoint::Unix(run_dir().join(api::SOCKET_NAME))) {
-        // A socket that refuses is that of our daemon, which has died.
-        Err(error) if refusal(&error) == Some(ConnectionRefused) => Err(error),
-        Err(error) if refusal(&error) == Some(PermissionDenied) => by_tcp().map_err(|other| {
-            if refusal(&other).is_some() {
-                error
-            } else {
-                other
-            }
-        }),
-        Err(error) if refusal(&error).is_some() => by_tcp(),
-        answer => answer,
+        // A socket that refuses the connection belongs to our daemon, which has died.
+        Err(error) if connect_error(&error) == Some(ConnectionRefused) => Err(error),
+        Err(error) if connect_error(&error) == Some(PermissionDenied) => {
+            by_tcp().map_err(|other| {
+                if connect_error(&other).is_some() {
+                    error
+                } else {
+                    other
+                }
+            })
+        }
+        Err(error) if connect_error(&error).is_some() => by_tcp(),
+        response => response,
     }
 }
 
@@ -69,52 +72,52 @@ fn send_across_handovers(
         match send(&request) {
             Err(RequestError::Io(error))
                 if [UnexpectedEof, ConnectionReset, BrokenPipe].contains(&error.kind()) => {}
-            answer => return answer,
+            response => return response,
         }
     }
     send(&request)
 }
 
-/// Whether a daemon has, or had, its socket in our run directory.
+/// Returns whether a daemon has, or had, its socket in our run directory.
 pub(crate) fn has_socket() -> bool {
     run_dir().join(api::SOCKET_NAME).exists()
 }
 
-/// Why there was no connection, if there was none.
-fn refusal(error: &RequestError) -> Option<std::io::ErrorKind> {
+/// Returns why the connection could not be opened, if that is the error.
+fn connect_error(error: &RequestError) -> Option<std::io::ErrorKind> {
     match error {
         RequestError::Connect { source, .. } => Some(source.kind()),
         RequestError::Io(_) | RequestError::Malformed(_) => None,
     }
 }
 
-/// Asks whether the daemon lives. Any answer says so: Weave Net knows no such request.
+/// Checks that the daemon is alive. Any response counts, because Weave Net does not have this route.
 fn pulse() -> Option<Pulse> {
-    let answer = send(|daemon| daemon.probe("/v1/pulse", timeout::TIMEOUT)).ok()?;
-    Some(serde_json::from_str(&answer.body).unwrap_or_default())
+    let response = send(|daemon| daemon.probe("/v1/pulse", timeout::TIMEOUT)).ok()?;
+    Some(serde_json::from_str(&response.body).unwrap_or_default())
 }
 
-/// Who asks the daemon: under which name, with which exit statuses, and how patiently.
+/// The context of a command: the program's name, the exit statuses, the output format, and the timeout of its requests.
 #[derive(Clone, Copy)]
 pub(crate) struct Client {
-    /// The name we go by.
+    /// The name by which the program was called.
     pub(crate) program: CalledAs,
     /// The exit statuses of the verb.
     pub(crate) codes: Codes,
     /// Whether JSON is to be printed.
     pub(crate) json: bool,
-    /// What is waited for as long as the daemon lives; without it a request gets five seconds.
+    /// What a request waits for, for as long as the daemon is alive. With `None`, a request times out after five seconds.
     waits_for: Option<&'static str>,
 }
 
 /// Returns whether Weave Net has refused a route that only Weft has. Only root can find its process.
-fn is_from_weave_net(answer: &Response) -> bool {
-    let is_from_go = answer.body.starts_with("404 page not found") && !has_socket();
-    answer.status == 404 && (is_from_go || weave_net::is_running())
+fn is_from_weave_net(response: &Response) -> bool {
+    let is_from_go = response.body.starts_with("404 page not found") && !has_socket();
+    response.status == 404 && (is_from_go || weave_net::is_running())
 }
 
 impl Client {
-    /// One for requests that are answered at once.
+    /// Returns a client for requests that are answered at once.
     pub(crate) const fn new(program: CalledAs, codes: Codes, json: bool) -> Self {
         Self {
             program,
@@ -124,7 +127,7 @@ impl Client {
         }
     }
 
-    /// The same for requests that take their time by nature; the user is told that `what` is waited for.
+    /// Returns a client for requests that may take long. It tells the user that it is waiting for `what`.
     pub(crate) const fn waiting(&self, what: &'static str) -> Self {
         Self {
             waits_for: Some(what),
@@ -132,7 +135,7 @@ impl Client {
         }
     }
 
-    /// Prints what came of a verb, in the form that was asked for.
+    /// Prints the result of a command: `value` if JSON was requested, and otherwise `text`.
     pub(crate) fn say(&self, value: &impl Serialize, text: &str) -> Outcome {
         if self.json {
             print_json(value)
@@ -141,12 +144,12 @@ impl Client {
         }
     }
 
-    /// Prints a text that has no parts.
+    /// Prints a result that is only text.
     pub(crate) fn say_text(&self, text: &str) -> Outcome {
         self.say(&serde_json::json!({ "text": text }), text)
     }
 
-    /// Sends a request and returns the body of a successful answer.
+    /// Sends a request and returns the body of a successful response.
     pub(crate) fn call(
         &self,
         method: &str,
@@ -157,9 +160,9 @@ impl Client {
         self.served(self.exchange(method, path, accept, body)?)
     }
 
-    /// The body of an answer, if it is a successful one.
-    pub(crate) fn served(&self, answer: Response) -> Result<String, Failure> {
-        match answer {
+    /// Returns the body of a successful response, and converts any other to a failure.
+    pub(crate) fn served(&self, response: Response) -> Result<String, Failure> {
+        match response {
             Response {
                 status: 200..=299,
                 body,
@@ -169,8 +172,10 @@ impl Client {
             Response {
                 status: 403, body, ..
             } if !body.starts_with('{') => {
-                let (error, hint) = body.trim_end().rsplit_once(": ").unzip();
-                let (error, hint) = (error.unwrap_or(&body).to_owned(), hint.map(str::to_owned));
+                let (error, hint) = match body.trim_end().rsplit_once(": ") {
+                    Some((error, hint)) => (error.to_owned(), Some(hint.to_owned())),
+                    None => (body, None),
+                };
                 Err(Failure::Refused(api::v1::Failure {
                     error,
                     code: None,
@@ -181,7 +186,7 @@ impl Client {
         }
     }
 
-    /// Sends a request and returns the answer, whatever it is.
+    /// Sends a request and returns the response, whatever its status.
     pub(crate) fn exchange(
         &self,
         method: &str,
@@ -190,7 +195,8 @@ impl Client {
         body: Option<(&str, &str)>,
     ) -> Result<Response, Failure> {
         let shown = format!("{method} {}", path.split('?').next().unwrap_or(path));
-        let (method, path) = (method.to_owned(), path.to_owned());
+        let method = method.to_owned();
+        let path = path.to_owned();
         let accept = accept.map(str::to_owned);
         let body = body.map(|(kind, text)| (kind.to_owned(), text.to_owned()));
         self.send_and_wait(&shown, move |daemon| {
@@ -201,7 +207,7 @@ impl Client {
         })
     }
 
-    /// `POST`s JSON with a descriptor, and returns the answer, whatever it is.
+    /// `POST`s JSON with a descriptor, and returns the response, whatever its status.
     pub(crate) fn post_with_descriptor(
         &self,
         path: &'static str,
@@ -213,48 +219,51 @@ impl Client {
         })
     }
 
-    /// Sends a request, which error messages call `shown`, and waits for the answer.
+    /// Sends a request, which error messages call `shown`, and waits for the response.
     fn send_and_wait(
         &self,
         shown: &str,
         request: impl Fn(Endpoint) -> Result<Response, RequestError> + Send + 'static,
     ) -> Result<Response, Failure> {
         let request = move || send_across_handovers(request);
-        self.say_who_is_asked();
-        let mut told = String::new();
-        let tell = self.waits_for.map(|what| {
+        self.warn_of_other_daemon();
+
+        let mut last_reason = String::new();
+        let report_progress = self.waits_for.map(|what| {
             move |pulse: Pulse| {
-                let words = match (what, pulse.addresses) {
+                let reason = match (what, pulse.addresses) {
                     (ADDRESSES, Some(why)) => format!("{what}: {why}"),
                     (ADDRESSES, None) => "the daemon".to_owned(),
                     _ => what.to_owned(),
                 };
-                if words != told {
-                    eprintln!("waiting for {words}");
-                    told = words;
+                if reason != last_reason {
+                    eprintln!("waiting for {reason}");
+                    last_reason = reason;
                 }
             }
         });
-        match timeout::wait(request, pulse, tell) {
-            Ok(Ok(answer)) if shown.contains(" /v1/") && is_from_weave_net(&answer) => {
-                let (program, hint) = (self.program, weave_net::migration_hint(self.program));
+
+        match timeout::wait(request, pulse, report_progress) {
+            Ok(Ok(response)) if shown.contains(" /v1/") && is_from_weave_net(&response) => {
+                let program = self.program;
+                let hint = weave_net::migration_hint(self.program);
                 let message = format!(
                     "{program}: Weave Net is running on this host, and this command needs Weft's daemon\n{hint}"
                 );
                 Err(Failure::exit(1, message))
             }
-            Ok(answer) => answer.map_err(|error| self.unreachable(&error)),
-            Err(silence) => Err(Failure::exit(
+            Ok(response) => response.map_err(|error| self.unreachable(&error)),
+            Err(timed_out) => Err(Failure::exit(
                 self.codes.unreachable,
-                diagnose::hanging(self.program, shown, silence),
+                diagnose::hanging(self.program, shown, timed_out),
             )),
         }
     }
 
-    /// Says once that a daemon with other directories is asked, if it is.
-    fn say_who_is_asked(&self) {
-        static SAID: Once = Once::new();
-        SAID.call_once(|| {
+    /// Warns, once, if the requests go to a daemon that uses other directories.
+    fn warn_of_other_daemon(&self) {
+        static WARNED: Once = Once::new();
+        WARNED.call_once(|| {
             if variables::read(HTTP_ADDR).is_none()
                 && !has_socket()
                 && let Some(found) = diagnose::elsewhere(self.program)
@@ -266,16 +275,17 @@ impl Client {
         });
     }
 
-    /// What the daemon does not have; Weave Net says nothing.
+    /// Returns the failure for something that the daemon does not have. As in Weave Net, it has no message.
     pub(crate) fn not_found(&self) -> Failure {
         Failure::exit(self.codes.not_found, "")
     }
 
     fn unreachable(&self, error: &RequestError) -> Failure {
         let program = self.program;
-        let message = match refusal(error) {
+        let message = match connect_error(error) {
             Some(ConnectionRefused | NotFound) => {
-                let (message, code) = (diagnose::not_listening(program), self.codes.unreachable);
+                let message = diagnose::not_listening(program);
+                let code = self.codes.unreachable;
                 return Failure::Absent { message, code };
             }
             Some(PermissionDenied) => format!(
@@ -287,7 +297,7 @@ impl Client {
         Failure::exit(self.codes.unreachable, message)
     }
 
-    /// A refusal: our JSON taken apart, other text as it is.
+    /// Converts the body of an error response to a failure. It is either Weft's JSON or plain text.
     fn refused(&self, body: String) -> Failure {
         match serde_json::from_str::<api::v1::Failure>(&body) {
             Ok(mut refusal) => {
@@ -298,12 +308,12 @@ impl Client {
         }
     }
 
-    /// `GET`s a text; `None` where no daemon runs, or it has no such thing.
+    /// `GET`s a text. Returns `None` if no daemon runs, or it responds with 404.
     pub(crate) fn get_if_there(&self, path: &str) -> Result<Option<String>, Failure> {
         match self.get(path) {
             Err(Failure::Exit { code, .. }) if code == self.codes.not_found => Ok(None),
             Err(Failure::Absent { .. }) => Ok(None),
-            answer => answer.map(Some),
+            response => response.map(Some),
         }
     }
 
@@ -340,7 +350,7 @@ impl Client {
         decode(&self.call("DELETE", path, None, None)?)
     }
 
-    /// `POST`s a value of our JSON API and reads the answer.
+    /// `POST`s a value of our JSON API and reads the response.
     pub(crate) fn post_json<Q: Serialize, A: DeserializeOwned>(
         &self,
         path: &str,

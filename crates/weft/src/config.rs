@@ -1,4 +1,4 @@
-//! Flags and environment of the daemon, to its configuration (docs/protocol/cli-api.md 3).
+//! Converts the daemon's flags and environment to its configuration (docs/protocol/cli-api.md 3).
 
 pub(crate) mod addresses;
 pub(crate) mod check;
@@ -33,24 +33,23 @@ use crate::cli::args::DaemonArgs;
 use crate::cli::args::daemon::{EncryptionFlags, HostFlags, MeshFlags};
 use crate::cli::args::parse::Given;
 
-/// Smallest MTU of a bridge; IPv4 hosts must take packets this large (RFC 791).
+/// The smallest MTU of a bridge. IPv4 hosts must accept packets this large (RFC 791).
 const MTU_BYTES_MIN: u32 = 576;
-/// More threads than any host has use for.
+/// The limit of `WEFT_QUEUES`, which is more threads than any host has use for.
 const QUEUES_MAX: usize = 64;
 
-/// A command line of `daemon` or `launch`, and what it means.
+/// The parsed command line of `daemon` or `launch`, from which the configuration is derived.
 pub(crate) struct Options<'a> {
     args: &'a DaemonArgs,
     given: &'a Given,
 }
 
 impl<'a> Options<'a> {
-    /// What these words mean.
     pub(crate) fn new(args: &'a DaemonArgs, given: &'a Given) -> Self {
         Self { args, given }
     }
 
-    /// How much to log: flag, then environment.
+    /// Returns the log filter, from the flag or else the environment.
     pub(crate) fn log_filter(&self) -> String {
         match (&self.args.host.log_level, variables::DEBUG.read()) {
             (Some(level), _) => level.clone(),
@@ -59,7 +58,7 @@ impl<'a> Options<'a> {
         }
     }
 
-    /// The passphrase by its first source: flag, file, environment.
+    /// Returns the passphrase from the first source that has one: the flag, the file, or the environment.
     pub(crate) fn password(&self) -> Result<Option<Password>, Failure> {
         let EncryptionFlags {
             password,
@@ -97,23 +96,24 @@ impl<'a> Options<'a> {
         named.or_else(|| Some(self.password_file()? + passphrase::SECONDARY_SUFFIX))
     }
 
-    /// Whether the passphrase stands on the command line.
+    /// Returns whether the passphrase is on the command line.
     pub(crate) fn is_password_given(&self) -> bool {
         self.given.has("password")
     }
 
-    /// The complete configuration.
+    /// Returns the complete configuration.
     pub(crate) fn config(&self, password: Option<&Password>) -> Result<Config, Failure> {
         let mut config = self.config_without_password()?;
         if config.mesh.min_protocol_version == 3 && password.is_none() {
-            let wrong = "--min-protocol-version 3 needs a passphrase: unencrypted connections use version 2";
-            return Err(Failure::exit(1, wrong));
+            let message = "--min-protocol-version 3 needs a passphrase: unencrypted connections use version 2";
+            return Err(Failure::exit(1, message));
         }
         if config.mesh.no_encryption && password.is_some() {
-            let wrong = "--no-encryption conflicts with a passphrase: remove one of them from \
+            let message = "--no-encryption conflicts with a passphrase: remove one of them from \
                          the flags, the environment or the settings file";
-            return Err(Failure::exit(1, wrong));
+            return Err(Failure::exit(1, message));
         }
+
         let secondary_file = self.secondary_file();
         let secondary = passphrase::read_secondary_file(secondary_file.as_deref(), password)?;
         let secondary_is_primary = passphrase::are_same(secondary.as_ref(), password);
@@ -127,12 +127,13 @@ impl<'a> Options<'a> {
         Ok(config)
     }
 
-    /// All that can be said before the passphrase is read.
+    /// Returns the configuration, except for the parts that depend on the passphrase.
     pub(crate) fn config_without_password(&self) -> Result<Config, Failure> {
         let args = self.args;
         if args.host.awsvpc {
             return Err(Failure::exit(1, "--awsvpc is not supported"));
         }
+
         Ok(Config {
             mesh: self.mesh()?,
             host: self.host()?,
@@ -165,6 +166,7 @@ impl<'a> Options<'a> {
                 "--min-protocol-version must be in range [1,3]",
             ));
         }
+
         let port = flags.port;
         let port = u16::try_from(port)
             .ok()
@@ -176,6 +178,7 @@ impl<'a> Options<'a> {
                 Failure::exit(1, format!("invalid --host {host:?}: give an IP address"))
             })?),
         };
+
         let name = match flags.name.as_deref().filter(|name| !name.is_empty()) {
             None => None,
             Some(text) => Some(
@@ -183,10 +186,12 @@ impl<'a> Options<'a> {
                     .map_err(|error| Failure::exit(1, format!("{error}")))?,
             ),
         };
+
         if flags.resume && !self.args.peers.is_empty() {
             let message = "You must not specify an initial peer list in conjunction with --resume";
             return Err(Failure::exit(1, message));
         }
+
         Ok(MeshOptions {
             listen,
             port,
@@ -226,7 +231,7 @@ impl<'a> Options<'a> {
             .map_err(|error| Failure::exit(1, format!("--control-group: {error}")))
     }
 
-    /// The proxy is on unless it is switched off, or there is no engine.
+    /// Returns the options of the proxy. It is on unless it is turned off or Docker Engine is not used.
     fn proxy(&self) -> Result<Option<ProxyOptions>, Failure> {
         let flags = &self.args.proxy;
         let is_off = self.given.has("proxy") && !flags.proxy;
@@ -236,7 +241,7 @@ impl<'a> Options<'a> {
         proxy::options(flags, self.given, &run_dir()).map(Some)
     }
 
-    /// So are the drivers.
+    /// Returns the options of the Docker drivers. They are on unless they are turned off or Docker Engine is not used.
     fn plugin(&self) -> Result<Option<PluginOptions>, Failure> {
         let flags = &self.args.plugin;
         let is_off = self.given.has("plugin") && !flags.plugin;
@@ -262,10 +267,10 @@ impl<'a> Options<'a> {
 
     fn host(&self) -> Result<HostOptions, Failure> {
         let flags = &self.args.host;
-        let or =
+        let or_default =
             |text: &str, default: &str| unless_empty(text).unwrap_or_else(|| default.to_owned());
         Ok(HostOptions {
-            bridge: or(&flags.weave_bridge, DEFAULT_BRIDGE),
+            bridge: or_default(&flags.weave_bridge, DEFAULT_BRIDGE),
             docker_bridge: flags.docker_bridge.clone(),
             mtu_bytes: mtu(flags)?,
             families: addresses::families(self.args, mtu(flags)?)?,
@@ -279,7 +284,7 @@ impl<'a> Options<'a> {
             mac_table_size: flags.mac_table_size.map(mac_table_size).transpose()?,
             queues: queues()?,
             docker_address: unless_empty(&flags.docker_api),
-            host_root: PathBuf::from(or(&flags.host_root, "/")),
+            host_root: PathBuf::from(or_default(&flags.host_root, "/")),
             state_dir: state_dir(),
             run_dir: run_dir(),
         })
@@ -301,7 +306,7 @@ fn mtu(flags: &HostFlags) -> Result<u32, Failure> {
     }
 }
 
-/// An empty address switches off what listens there or is asked there.
+/// Returns `None` for an empty value. An empty address turns off the listener or client that would use it.
 fn unless_empty(text: &str) -> Option<String> {
     (!text.is_empty()).then(|| text.to_owned())
 }
@@ -316,37 +321,37 @@ fn nickname(flags: &MeshFlags) -> String {
 }
 
 /// Parses a duration that has a lower limit.
-pub(crate) fn duration_of(text: &str, least: Duration) -> Result<Duration, String> {
+pub(crate) fn duration_of(text: &str, minimum: Duration) -> Result<Duration, String> {
     let usage = || format!("{text:?}: give a duration such as 10m, 12h or 7d");
     let duration = duration::parse(text).ok_or_else(usage)?;
-    if duration < least {
-        return Err(format!("{text:?}: shorter than {}s", least.as_secs()));
+    if duration < minimum {
+        return Err(format!("{text:?}: shorter than {}s", minimum.as_secs()));
     }
     Ok(duration)
 }
 
 fn mac_table_size(entries: u32) -> Result<u32, Failure> {
     let sizes = linux::datapath::fastdp::MAC_TABLE_SIZES;
-    sizes.contains(&entries).then_some(entries).ok_or_else(|| {
-        let (least, most) = sizes.into_inner();
-        Failure::exit(
-            1,
-            format!("invalid --mac-table-size {entries}: use {least} to {most}"),
-        )
-    })
+    if sizes.contains(&entries) {
+        return Ok(entries);
+    }
+    let (min, max) = sizes.into_inner();
+    let message = format!("invalid --mac-table-size {entries}: use {min} to {max}");
+    Err(Failure::exit(1, message))
 }
 
 fn renewal_interval(text: &str) -> Result<Duration, Failure> {
     let interval = duration_of(text, RENEWAL_OVERLAP).and_then(|interval| {
-        let fits = interval <= RENEWAL_INTERVAL_MAX;
-        fits.then_some(interval)
-            .ok_or_else(|| format!("{text:?}: longer than 15m"))
+        if interval > RENEWAL_INTERVAL_MAX {
+            return Err(format!("{text:?}: longer than 15m"));
+        }
+        Ok(interval)
     });
     interval.map_err(|error| Failure::exit(1, format!("invalid --rotate-keys-every: {error}")))
 }
 
-/// The highest protocol version to speak: the newest, unless the environment holds it down so that
-/// what peers of old get can be tried.
+/// Returns the highest protocol version to use. That is the newest, unless the environment lowers it in order to test what
+/// older peers get.
 fn max_protocol_version(lowest: u32) -> Result<u8, Failure> {
     match variables::MAX_PROTOCOL_VERSION.read().as_deref() {
         None | Some("3") => Ok(3),
@@ -361,16 +366,16 @@ fn max_protocol_version(lowest: u32) -> Result<u8, Failure> {
     }
 }
 
-/// Queues of an interface that our threads serve.
+/// Returns the number of interface queues that the daemon's threads serve.
 pub(crate) fn queues() -> Result<usize, Failure> {
     let Some(text) = variables::QUEUES.read() else {
         return Ok(linux::datapath::tap::queue_count(None));
     };
-    let told = text
+    let requested = text
         .parse()
         .ok()
         .filter(|count| (1..=QUEUES_MAX).contains(count));
-    let queues = told.map(|told| linux::datapath::tap::queue_count(Some(told)));
+    let queues = requested.map(|requested| linux::datapath::tap::queue_count(Some(requested)));
     queues.ok_or_else(|| {
         let message = format!("invalid WEFT_QUEUES {text:?}: use a number from 1 to {QUEUES_MAX}");
         Failure::exit(1, message)
@@ -381,7 +386,7 @@ pub(crate) fn queues() -> Result<usize, Failure> {
 /// beyond `SKB_MAX_ALLOC`, which is a little under 16 KiB.
 const FASTDP_MTU_BYTES_MAX: u32 = 15_000;
 
-/// Whether the kernel forwards what it can.
+/// Returns whether `WEFT_FASTDP` allows the fast datapath.
 fn fastdp() -> Result<bool, Failure> {
     match variables::FASTDP.read().as_deref() {
         Some("off") => Ok(false),
@@ -394,14 +399,14 @@ fn fastdp() -> Result<bool, Failure> {
 }
 
 fn tunnel_range(text: Option<&str>) -> Result<TunnelRange, Failure> {
-    let read = |text: &str| {
-        let range = text.parse();
-        range.map_err(|error| Failure::exit(1, format!("invalid --tunnel-range {text:?}: {error}")))
+    let Some(text) = text else {
+        return Ok(TunnelRange::DEFAULT);
     };
-    text.map_or(Ok(TunnelRange::DEFAULT), read)
+    text.parse()
+        .map_err(|error| Failure::exit(1, format!("invalid --tunnel-range {text:?}: {error}")))
 }
 
-/// Whether the kernel's WireGuard is used where there is one.
+/// Returns whether the kernel's WireGuard is used if it is available.
 fn kernel_wireguard() -> Result<bool, Failure> {
     match variables::WIREGUARD.read().as_deref() {
         None | Some("auto") => Ok(true),
@@ -413,7 +418,7 @@ fn kernel_wireguard() -> Result<bool, Failure> {
     }
 }
 
-/// How datagrams between Wefts are sealed.
+/// Returns the cipher for sleeve datagrams between Weft peers.
 fn sleeve_cipher() -> Result<SleeveCipher, Failure> {
     match variables::SLEEVE_CIPHER.read().as_deref() {
         None | Some("auto") => Ok(SleeveCipher::Auto),

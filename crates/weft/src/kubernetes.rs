@@ -20,10 +20,11 @@ pub(crate) fn kube(client: &Client, args: &KubeArgs) -> Outcome {
     if args.manifest != ManifestFlags::default()
         || crate::base::variables::read("KUBERNETES_SERVICE_HOST").is_none()
     {
-        let wrong =
+        let message =
             "'weft kube' is the program of Weft's pods: use 'weft kube manifest' to install them";
-        return Err(Failure::exit(2, wrong));
+        return Err(Failure::exit(2, message));
     }
+
     need_root(client.program)?;
     match args.action {
         Some(KubeAction::RestoreWeave) => Ok(migration::restore_weave(args.keep_policy)?),

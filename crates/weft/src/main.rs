@@ -1,7 +1,7 @@
 //! The `weft` binary: the command line, and the daemon behind its `daemon` verb.
 //!
-//! Called by the name `weave` it speaks of itself by that name. Verbs, flags, outputs and exit codes
-//! of Weave Net are those of docs/protocol/cli-api.md 2 and 3; data goes to standard output, words to
+//! When it is called as `weave`, its messages use that name. Weave Net's commands, flags, outputs and exit codes
+//! are described in docs/protocol/cli-api.md 2 and 3. Data goes to standard output, and messages to
 //! standard error.
 //!
 //! The folders are layers. Each uses only those listed before it (ARCHITECTURE.md):
@@ -50,27 +50,30 @@ use lifecycle::{handover, init, joining, launch, set, stop};
 fn main() -> ExitCode {
     #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
     linux::system::proc::disable_nss_modules();
+
     let words = Vec::from_iter(std::env::args_os());
     if let Some(status) = plugin::run(&words) {
         return status;
     }
+
     let mut words = words.into_iter();
     let name = words.next().and_then(|word| word.into_string().ok());
     let program = CalledAs::called(name.as_deref());
     let verb = argv0::verb(name.as_deref()).map(OsString::from);
     let words: Result<Vec<String>, usize> = (1..)
         .zip(verb.into_iter().chain(words))
-        .map(|(at, word)| word.into_string().map_err(|_| at))
+        .map(|(position, word)| word.into_string().map_err(|_| position))
         .collect();
     let parsed = words
-        .map_err(|at| {
+        .map_err(|position| {
             Box::new(WrongUse {
                 verb: None,
                 json: false,
-                mistake: UsageError::NotText(at),
+                mistake: UsageError::NotText(position),
             })
         })
         .and_then(|words| args::parse::parse(program, &words, &|name| std::env::var_os(name)));
+
     let client = |verb: Option<&str>, json| Client::new(program, argv0::codes(verb), json);
     match parsed {
         Ok(invocation) => {
@@ -82,19 +85,19 @@ fn main() -> ExitCode {
                 Err(failure) => exit::report(&client, Some(&name), failure),
             }
         }
-        Err(wrong) => {
+        Err(wrong_use) => {
             let WrongUse {
                 verb,
                 json,
                 mistake,
-            } = *wrong;
+            } = *wrong_use;
             let verb = verb.as_deref();
             exit::report(&client(verb, json), verb, mistake.into())
         }
     }
 }
 
-/// Does what is asked.
+/// Runs a command.
 fn run(client: Client, verb: Verb, given: &Given) -> Outcome {
     match verb {
         Verb::Init(args) => init::init(&client, &args, given),
@@ -163,7 +166,7 @@ fn run_config(client: &Client, args: ConfigArgs) -> Outcome {
     }
 }
 
-/// Weave Net's help goes to standard error; ours was asked for, so it is data.
+/// Prints help. Weave Net prints it to standard error, so `weave` does too. For `weft` it is the requested output.
 fn show_help(client: &Client, args: &PageArgs) -> Outcome {
     let text = help::page(client.program, args)?;
     if client.program == CalledAs::Weave && !client.json {

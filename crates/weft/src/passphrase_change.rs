@@ -73,17 +73,18 @@ pub(crate) fn expel(client: &Client, args: &ExpelArgs) -> Outcome {
 fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome {
     linux::system::proc::disable_core_dumps()
         .context("keeping the passphrase out of core dumps")?;
-    let (new, salt) = (new_passphrase(args)?, salt()?);
+    let new = new_passphrase(args)?;
+    let salt = salt()?;
     let Hosts {
         members,
         mut sessions,
         mut missed,
-    } = reach(client, args, &salt)?;
+    } = start_agents(client, args, &salt)?;
     if members.is_empty() {
         hints::warn(
             missed
                 .iter()
-                .map(|it| format!("{}: {}", it.host, it.reason)),
+                .map(|missed| format!("{}: {}", missed.host, missed.reason)),
         );
         return Err(refuse(
             client,
@@ -91,6 +92,7 @@ fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome
             "name the ssh destination of each host; this host takes part if you are root and its daemon runs",
         ));
     }
+
     let plan = Plan::new(&members, &new.proof(&salt), expelled)?;
     add_missed(
         &mut missed,
@@ -101,6 +103,7 @@ fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome
     add_missed(&mut missed, &members, &plan.absent, "it is down or cut off");
     eprintln!("{}", describe::plan(&members, &plan, &missed).trim_end());
     confirm(client, args, &plan)?;
+
     eprintln!("If this is interrupted, run the same command again.");
     let mut rounds = Rounds {
         members: &members,
@@ -111,11 +114,10 @@ fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome
     rounds.change(&new, &salt).map_err(|error| {
         refuse(client, &format!("{error:#}"), "the change is incomplete, but the hosts stay connected; correct the cause, and run the same command again")
     })?;
-    let removed = rounds.verify().and_then(|()| {
-        plan.expelled
-            .as_ref()
-            .map(|it| rounds.remove(&it.name))
-            .transpose()
+
+    let removed = rounds.verify().and_then(|()| match &plan.expelled {
+        Some(peer) => rounds.remove(&peer.name).map(Some),
+        None => Ok(None),
     });
     report(client, &members, &plan, &missed, removed)
 }
@@ -137,11 +139,11 @@ fn confirm(client: &Client, args: &ChangeArgs, plan: &Plan) -> Outcome {
             "name every host that stays and correct the problems above, or use --force to go on without them",
         ));
     }
-    match args
-        .yes
-        .then_some(true)
-        .or_else(|| prompt::confirm("Continue?"))
-    {
+
+    if args.yes {
+        return Ok(());
+    }
+    match prompt::confirm("Continue?") {
         Some(true) => Ok(()),
         Some(false) => Err(anyhow!("nothing was changed").into()),
         None => Err(refuse(
@@ -157,6 +159,7 @@ fn new_passphrase(args: &ChangeArgs) -> Result<Password, Failure> {
         return Ok(strength::generate()?);
     };
     let new = read_file(path)?.context("the new passphrase is empty")?;
+
     let stray = daemon::base::passphrase::stray_characters(&new).into_iter();
     let weak = (strength::bits(new.expose()) < BITS_ENOUGH).then(|| "could be guessed".to_owned());
     hints::warn(
@@ -168,18 +171,21 @@ fn new_passphrase(args: &ChangeArgs) -> Result<Password, Failure> {
 }
 
 /// Starts the agents, one after the other, because ssh may ask questions on the terminal.
-fn reach(client: &Client, args: &ChangeArgs, salt: &str) -> anyhow::Result<Hosts> {
+fn start_agents(client: &Client, args: &ChangeArgs, salt: &str) -> anyhow::Result<Hosts> {
     let ssh = shlex::split(&args.ssh).unwrap_or_default();
     let (ssh, options) = ssh
         .split_first()
         .context("--ssh needs a command, such as 'ssh -l admin', with balanced quotes")?;
     for host in &args.hosts {
-        let is_odd = |it: char| it.is_whitespace() || it.is_control() || it == ',';
+        let is_forbidden = |character: char| {
+            character.is_whitespace() || character.is_control() || character == ','
+        };
         ensure!(
-            !host.is_empty() && !host.starts_with('-') && !host.contains(is_odd),
+            !host.is_empty() && !host.starts_with('-') && !host.contains(is_forbidden),
             "invalid host {host:?}: give each ssh destination as one argument, such as root@host2"
         );
     }
+
     // Each session takes three descriptors. If the limit stays, the hosts beyond it are reported.
     let maximum = getrlimit(Resource::Nofile).maximum;
     let _ = setrlimit(
@@ -189,6 +195,7 @@ fn reach(client: &Client, args: &ChangeArgs, salt: &str) -> anyhow::Result<Hosts
             maximum,
         },
     );
+
     let mut hosts = Hosts::default();
     if need_root(client.program).is_ok() && Lock::holder(&state_dir()).is_some() {
         let mut command =
@@ -197,13 +204,13 @@ fn reach(client: &Client, args: &ChangeArgs, salt: &str) -> anyhow::Result<Hosts
         command.env(SSH_CONNECTION, "none");
         hosts.add(None, command, salt);
     }
-    for (at, host) in args
-        .hosts
-        .iter()
-        .enumerate()
-        .filter(|(at, host)| !args.hosts[..*at].contains(host))
-    {
-        eprintln!("connecting: {}/{} {host}", at + 1, args.hosts.len());
+
+    for (index, host) in args.hosts.iter().enumerate() {
+        let is_duplicate = args.hosts[..index].contains(host);
+        if is_duplicate {
+            continue;
+        }
+        eprintln!("connecting: {}/{} {host}", index + 1, args.hosts.len());
         let mut command = Command::new(ssh);
         command
             .args(options)
@@ -217,22 +224,29 @@ fn reach(client: &Client, args: &ChangeArgs, salt: &str) -> anyhow::Result<Hosts
 impl Hosts {
     fn add(&mut self, destination: Option<&String>, command: Command, salt: &str) {
         let addresses = destination
-            .map(|it| addresses_of(host_part(it)))
+            .map(|destination| addresses_of(host_part(destination)))
             .unwrap_or_default();
         let opened = Session::open(command).and_then(|mut session| {
             let survey: Survey = session.ask(&Request::Survey {
                 salt: salt.to_owned(),
             })?;
             ensure!(
-                !addresses.iter().any(|it| survey.exposed.contains(it)),
+                !addresses
+                    .iter()
+                    .any(|address| survey.exposed.contains(address)),
                 THROUGH_NETWORK
             );
             Ok((session, survey.printable()))
         });
-        let local = self.members.first().filter(|it| it.destination.is_none());
+
+        let local = self
+            .members
+            .first()
+            .filter(|member| member.destination.is_none());
         match opened {
             // The operator has named this host too.
-            Ok((_, survey)) if local.is_some_and(|it| it.survey.peer.name == survey.peer.name) => {}
+            Ok((_, survey))
+                if local.is_some_and(|local| local.survey.peer.name == survey.peer.name) => {}
             Ok((session, survey)) => {
                 self.sessions.push(session);
                 self.members.push(Member {
@@ -257,7 +271,7 @@ fn host_part(destination: &str) -> &str {
         .rsplit('@')
         .next()
         .unwrap_or_default();
-    match host.strip_prefix('[').and_then(|it| it.split_once(']')) {
+    match host.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((address, _)) => address,
         None if url.is_some() => host.split(':').next().unwrap_or_default(),
         None => host,
@@ -267,20 +281,25 @@ fn host_part(destination: &str) -> &str {
 /// Resolves a name. One that only ssh knows has no addresses.
 fn addresses_of(host: &str) -> Vec<IpAddr> {
     let resolved = (host, 0).to_socket_addrs().into_iter().flatten();
-    resolved.map(|it| it.ip().to_canonical()).collect()
+    resolved
+        .map(|address| address.ip().to_canonical())
+        .collect()
 }
 
 /// Lists these peers too, except those that are already listed by their host name or address.
 fn add_missed(missed: &mut Vec<Missed>, members: &[Member], peers: &[Peer], reason: &str) {
     for peer in peers {
-        let seen = members.iter().flat_map(|it| &it.survey.neighbours);
-        let is_it = |host: &str| {
+        let neighbours = members.iter().flat_map(|member| &member.survey.neighbours);
+        let is_this_peer = |host: &str| {
             host == peer.nickname
-                || seen
+                || neighbours
                     .clone()
-                    .any(|it| it.0 == peer.name && host.parse() == Ok(it.1))
+                    .any(|(name, address)| *name == peer.name && host.parse() == Ok(*address))
         };
-        if !missed.iter().any(|it| is_it(host_part(&it.host))) {
+        if !missed
+            .iter()
+            .any(|listed| is_this_peer(host_part(&listed.host)))
+        {
             missed.push(Missed {
                 host: format!("peer {peer}"),
                 reason: reason.to_owned(),
@@ -302,18 +321,19 @@ fn report(
         describe::hosts(members.len())
     );
     let count = removed.as_ref().ok().copied().flatten();
-    if let Some((peer, count)) = plan.expelled.as_ref().zip(count) {
+    if let (Some(peer), Some(count)) = (&plan.expelled, count) {
         text += &format!(
             "Expelled {peer}, and took back {count} addresses.\n\
              Also withdraw its ssh access to the other hosts, with which it could fetch the new passphrase.\n"
         );
     }
-    let (remedy, words) = describe::remedy(client.program, members, plan, missed).unzip();
-    text.extend(words);
+    let (remedy, remedy_text) = describe::remedy(client.program, members, plan, missed).unzip();
+    text.extend(remedy_text);
     hints::warn(describe::trusted(members, plan));
+
     let changed = members
         .iter()
-        .map(|it| json!({ "host": it.destination, "peer": it.survey.peer }));
+        .map(|member| json!({ "host": member.destination, "peer": member.survey.peer }));
     let done = json!({
         "changed": Vec::from_iter(changed),
         "missed": missed,
@@ -321,6 +341,7 @@ fn report(
         "expelled": plan.expelled,
         "reclaimed_address_count": count,
     });
+
     let Err(error) = removed else {
         return client.say(&done, &text);
     };

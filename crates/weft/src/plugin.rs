@@ -28,6 +28,7 @@ pub(crate) fn run(words: &[OsString]) -> Option<ExitCode> {
         return Some(cni::run(role));
     }
     let words = Option::<Vec<&str>>::from_iter(words.iter().map(|word| word.to_str()))?;
+
     // Somebody at a terminal has mistyped a command, and needs the usual error instead of a wait for JSON.
     let verb = netavark::Verb::parse(&words)
         .filter(|verb| !verb.has_input() || !std::io::stdin().is_terminal())?;

@@ -1,11 +1,11 @@
-//! `takeover`: a host of Weave Net becomes one of Weft while its containers run, and back (docs/migrating-from-weave.md).
+//! `takeover`: migrates a host from Weave Net to Weft while its containers run, and back (docs/migrating-from-weave.md).
 //!
 //! ```text
 //!   survey ──► plan ──► steps, each with its undo ──► journal
 //! ```
 //!
-//! Anything may have happened after an interruption, even a boot that started Weave Net. So going on repeats the steps, and going back
-//! undoes them all; the journal has the plan for that.
+//! Anything may have happened after an interruption, even a boot that started Weave Net. Resuming therefore repeats the steps, and
+//! `--undo` undoes them all. The journal keeps the plan for both.
 
 mod by_launch;
 mod installation;
@@ -33,7 +33,7 @@ pub(crate) use by_launch::before_launch;
 use plan::{Journal, Plan};
 use steps::Step;
 
-/// Each waits a little.
+/// How many attempts are made to take the lock. Each attempt waits briefly.
 const LOCK_TRIES: u32 = 100;
 
 /// Whether steps are done or undone.
@@ -46,9 +46,11 @@ enum Direction {
 pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
     need_root(client.program)?;
     let lock = args.yes.then(take_lock).transpose()?;
+
+    // Resume from the journal if an earlier takeover has changed something. Otherwise make a new plan.
     let (mut journal, password) = match Journal::read()? {
         Some(mut journal) if args.undo || journal.done > 0 => {
-            journal.plan.look_again()?;
+            journal.plan.refresh()?;
             (journal, None)
         }
         None if args.undo => {
@@ -59,10 +61,12 @@ pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
             (Journal::new(plan), password)
         }
     };
-    // The programs that we run get it as their input: one of them may outlive us, and start a daemon yet.
-    lock.map(rustix::stdio::dup2_stdin)
-        .transpose()
-        .map_err(anyhow::Error::from)?;
+
+    // Child processes inherit the lock as their standard input, because one of them may outlive us and still start a daemon.
+    if let Some(lock) = lock {
+        rustix::stdio::dup2_stdin(lock).map_err(anyhow::Error::from)?;
+    }
+
     let steps = Step::all(&journal.plan);
     let order: Vec<usize> = if args.undo {
         journal.plan.find_database()?;
@@ -71,22 +75,24 @@ pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
     } else if journal.done == steps.len() || Lock::holder(&state_dir()).is_some() {
         (journal.done..steps.len()).collect()
     } else {
-        // But for the first, which had the passphrase.
+        // Repeat every step except a completed first one, which needs the passphrase. The journal does not have that.
         (journal.done.min(1)..steps.len()).collect()
     };
+
     if args.yes {
         let direction = if args.undo {
             Direction::Back
         } else {
             Direction::Forward
         };
-        walk(&mut journal, &steps, &order, direction, password.as_ref())?;
+        run_steps(&mut journal, &steps, &order, direction, password.as_ref())?;
     }
-    say(client, args, &journal, (&steps, &order))
+
+    print_report(client, args, &journal, &steps, &order)
 }
 
-/// Does these of the steps, or undoes them.
-fn walk(
+/// Runs or undoes the steps whose indices are in `order`, and records the progress in the journal.
+fn run_steps(
     journal: &mut Journal,
     steps: &[Step],
     order: &[usize],
@@ -94,33 +100,36 @@ fn walk(
     password: Option<&Password>,
 ) -> anyhow::Result<()> {
     let is_undo = direction == Direction::Back;
-    for at in order.iter().copied() {
-        let (step, (forth, back)) = (steps[at], steps[at].words(&journal.plan));
-        journal.write(if is_undo { at.min(journal.done) } else { at })?;
+    for index in order.iter().copied() {
+        let step = steps[index];
+        let (action, undo_action) = step.describe(&journal.plan);
+        journal.write(if is_undo {
+            index.min(journal.done)
+        } else {
+            index
+        })?;
         eprintln!(
             "{}/{} {}",
-            at + 1,
+            index + 1,
             steps.len(),
-            if is_undo { back } else { forth }
+            if is_undo { undo_action } else { action }
         );
-        let done = if is_undo {
+
+        let result = if is_undo {
             step.undo(journal)
         } else {
             step.run(journal, password)
         };
-        done.map_err(|error| {
-            anyhow!(
-                "{error:#}\n{}",
-                crate::base::hints::line(
-                    if is_undo {
-                        "fix the cause and run the command again, or return to Weft with 'weft takeover --yes'"
-                    } else {
-                        "fix the cause and run the command again, or return to Weave Net with 'weft takeover --undo --yes'"
-                    }
-                )
-            )
+        result.map_err(|error| {
+            let advice = if is_undo {
+                "fix the cause and run the command again, or return to Weft with 'weft takeover --yes'"
+            } else {
+                "fix the cause and run the command again, or return to Weave Net with 'weft takeover --undo --yes'"
+            };
+            anyhow!("{error:#}\n{}", crate::base::hints::line(advice))
         })?;
     }
+
     if is_undo {
         journal.remove()
     } else {
@@ -130,21 +139,27 @@ fn walk(
 
 fn take_lock() -> anyhow::Result<Lock> {
     let take = || Lock::take_named(&state_dir(), TAKEOVER_LOCK);
-    let lock = (1..LOCK_TRIES)
-        .find_map(|_| take().ok())
-        .map_or_else(take, Ok);
-    lock.map_err(|error| anyhow!("another takeover is in progress: {error}"))
+    for _ in 1..LOCK_TRIES {
+        if let Ok(lock) = take() {
+            return Ok(lock);
+        }
+    }
+    take().map_err(|error| anyhow!("another takeover is in progress: {error}"))
 }
 
-/// What is to be done, or was.
-fn say(
+/// Prints the plan, or with `--yes` what was done.
+fn print_report(
     client: &Client,
     args: &TakeoverArgs,
     journal: &Journal,
-    (steps, order): (&[Step], &[usize]),
+    steps: &[Step],
+    order: &[usize],
 ) -> Outcome {
-    let (plan, program) = (&journal.plan, client.program);
-    let (mut text, mut listed) = (String::new(), Vec::new());
+    let plan = &journal.plan;
+    let program = client.program;
+    let mut text = String::new();
+    let mut listed = Vec::new();
+
     if !args.yes && !args.undo {
         let _ = writeln!(
             text,
@@ -153,17 +168,18 @@ fn say(
             plan.settings.trim_end().replace('\n', "\n  ")
         );
     }
-    for at in order {
-        let (forth, back) = steps[*at].words(plan);
+
+    for index in order {
+        let (action, undo_action) = steps[*index].describe(plan);
         let (does, undo) = if args.undo {
-            (back, forth)
+            (undo_action, action)
         } else {
-            (forth, back)
+            (action, undo_action)
         };
         if !args.yes {
-            let _ = writeln!(text, "{}. {does}\n   undo: {undo}", at + 1);
+            let _ = writeln!(text, "{}. {does}\n   undo: {undo}", index + 1);
         }
-        listed.push(json!({ "step": at + 1, "does": does, "undo": undo }));
+        listed.push(json!({ "step": index + 1, "does": does, "undo": undo }));
     }
 
     let (kept, left) = if args.undo {
@@ -176,6 +192,7 @@ fn say(
             let _ = writeln!(text, "\n{heading}:\n- {}", notes.join("\n- "));
         }
     }
+
     if !text.is_empty() {
         text.push('\n');
     }

@@ -56,13 +56,13 @@ pub(crate) struct Codes {
 }
 
 /// Weave Net's exit statuses (docs/protocol/cli-api.md 2). The one for an unreachable daemon is curl's.
-pub(crate) const ORIGINAL: Codes = Codes {
+pub(crate) const WEAVE_NET: Codes = Codes {
     usage: 1,
     not_found: 4,
     unreachable: 7,
 };
 /// The exit statuses of commands that only Weft has.
-const OURS: Codes = Codes {
+const WEFT: Codes = Codes {
     usage: 2,
     not_found: 1,
     unreachable: 3,
@@ -71,7 +71,7 @@ const OURS: Codes = Codes {
 /// (docs/protocol/cli-api.md 3).
 pub(crate) const DAEMON: Codes = Codes {
     usage: 125,
-    ..ORIGINAL
+    ..WEAVE_NET
 };
 
 /// Returns the exit statuses of a command, which may be unknown.
@@ -81,9 +81,9 @@ pub(crate) fn codes(verb: Option<&str>) -> Codes {
             "acknowledge" | "claim" | "completion" | "doctor" | "expel" | "explain" | "flows"
             | "init" | "invite" | "join" | "kube" | "log" | "man" | "ping" | "policy" | "reload"
             | "rotate-keys" | "takeover" | "upgrade" | "verify-encryption",
-        ) => OURS,
+        ) => WEFT,
         Some("launch" | "daemon" | "supervise") => DAEMON,
-        _ => ORIGINAL,
+        _ => WEAVE_NET,
     }
 }
 

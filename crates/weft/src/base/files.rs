@@ -13,7 +13,7 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 pub(crate) fn rewrite(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
     let Ok((target, former)) = path
         .canonicalize()
-        .and_then(|it| Ok((it, path.metadata()?)))
+        .and_then(|target| Ok((target, path.metadata()?)))
     else {
         return replace(path, bytes, mode);
     };
@@ -24,7 +24,8 @@ pub(crate) fn rewrite(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()
 /// Swaps the contents of two files in one step; the first keeps its owner and permissions as in [`rewrite`]. This fails across file
 /// systems, and on some, such as NFS.
 pub(crate) fn exchange(first: &Path, second: &Path, mode: u32) -> anyhow::Result<()> {
-    let (first, second) = (first.canonicalize()?, second.canonicalize()?);
+    let first = first.canonicalize()?;
+    let second = second.canonicalize()?;
     set_owner(&second, &first.metadata()?, mode)?;
     renameat_with(CWD, &first, CWD, &second, RenameFlags::EXCHANGE)?;
     Ok(std::fs::File::open(first.with_file_name(""))?.sync_all()?)
@@ -39,21 +40,20 @@ fn set_owner(path: &Path, like: &Metadata, mode: u32) -> anyhow::Result<()> {
 
 /// Replaces a file atomically and durably.
 pub(crate) fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
-    let (fresh, directory) = (
-        path.with_added_extension("incomplete"),
-        path.with_file_name(""),
-    );
-    remove(&fresh)?;
+    let temporary = path.with_added_extension("incomplete");
+    let directory = path.with_file_name("");
+    remove(&temporary)?;
+
     let write = || {
         std::fs::create_dir_all(&directory)?;
         let mut file = std::fs::File::options()
             .write(true)
             .create_new(true)
             .mode(mode)
-            .open(&fresh)?;
+            .open(&temporary)?;
         file.write_all(bytes)?;
         file.sync_all()?;
-        std::fs::rename(&fresh, path)?;
+        std::fs::rename(&temporary, path)?;
         std::fs::File::open(&directory)?.sync_all()
     };
     write().with_context(|| format!("writing {}", path.display()))

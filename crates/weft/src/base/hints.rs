@@ -56,7 +56,7 @@ pub(crate) fn not_running(program: CalledAs) -> &'static str {
 
 /// Returns the warning that only this host can reach the DNS server.
 pub(crate) fn names_out_of_reach(program: CalledAs, is_fixed: bool) -> String {
-    let advice = way_to_names(program, is_fixed);
+    let advice = dns_remedy(program, is_fixed);
     format!("the DNS server listens only on this host: containers cannot reach it\n{advice}")
 }
 
@@ -70,7 +70,7 @@ pub(crate) fn names_for_namespaces(program: CalledAs, server: &NameServer) -> St
         ..
     } = server;
     if network_address.is_empty() {
-        let advice = way_to_names(program, *is_fixed);
+        let advice = dns_remedy(program, *is_fixed);
         format!(
             "the DNS server listens on {address}: attached namespaces cannot reach it\n{advice}"
         )
@@ -79,7 +79,7 @@ pub(crate) fn names_for_namespaces(program: CalledAs, server: &NameServer) -> St
     }
 }
 
-fn way_to_names(program: CalledAs, is_fixed: bool) -> String {
+fn dns_remedy(program: CalledAs, is_fixed: bool) -> String {
     let kind = if is_fixed {
         Kind::DnsAddressUnreachable
     } else {
@@ -89,12 +89,8 @@ fn way_to_names(program: CalledAs, is_fixed: bool) -> String {
 }
 
 /// Returns the message for a running daemon whose supervisor was killed, including whether it is supervised again.
-pub(crate) fn orphaned(
-    program: CalledAs,
-    orphan: &Orphan,
-    is_watched: Result<(), String>,
-) -> String {
-    let what = match is_watched {
+pub(crate) fn orphaned(program: CalledAs, orphan: &Orphan, adoption: Result<(), String>) -> String {
+    let what = match adoption {
         Ok(()) if orphan.restart => {
             "It is supervised again and will be restarted if it dies".to_owned()
         }
@@ -124,11 +120,12 @@ const WORDS: [(&str, &str); 3] = [
 ];
 
 /// Rewords a message from the daemon for the name the binary was invoked by.
-pub(crate) fn in_words_of(program: CalledAs, said: &str) -> String {
-    let ours = |said: String, (theirs, ours): &(&str, &str)| said.replace(theirs, ours);
+pub(crate) fn in_words_of(program: CalledAs, message: &str) -> String {
+    let reword =
+        |text: String, (phrase, replacement): &(&str, &str)| text.replace(phrase, replacement);
     match program {
-        CalledAs::Weave => said.to_owned(),
-        CalledAs::Weft => WORDS.iter().fold(said.to_owned(), ours),
+        CalledAs::Weave => message.to_owned(),
+        CalledAs::Weft => WORDS.iter().fold(message.to_owned(), reword),
     }
 }
 
@@ -239,22 +236,22 @@ mod tests {
 
     #[test]
     fn what_the_daemon_says_is_in_the_words_of_the_name() {
-        let said = "bridge \"weave\" not present; did you launch weave?";
-        assert_eq!(in_words_of(CalledAs::Weave, said), said);
+        let message = "bridge \"weave\" not present; did you launch weave?";
+        assert_eq!(in_words_of(CalledAs::Weave, message), message);
         let ours = "bridge \"weave\" not present; did you launch weft?";
-        assert_eq!(in_words_of(CalledAs::Weft, said), ours);
+        assert_eq!(in_words_of(CalledAs::Weft, message), ours);
     }
 
     #[test]
     fn who_cannot_stop_or_reset_is_told_so_in_the_words_of_the_name() {
-        let told = |program| {
+        let message_for = |program| {
             let reset = reset_needs_force(program);
             let reset = reset.lines().next().unwrap_or_default().to_owned();
             let stop = nothing_to_stop(program).to_owned();
             [needs_root(program).to_owned(), stop, reset]
         };
         assert_eq!(
-            told(CalledAs::Weave),
+            message_for(CalledAs::Weave),
             [
                 "weave must be run as 'root' when run locally",
                 "Weave is not running (ignore on Kubernetes).",
@@ -262,7 +259,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            told(CalledAs::Weft),
+            message_for(CalledAs::Weft),
             [
                 "weft: permission denied: this command changes the host's configuration\nhint: run it as root",
                 "weft is not running: there is nothing to stop.",

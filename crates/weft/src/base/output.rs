@@ -1,4 +1,4 @@
-//! Data on standard output.
+//! Writes the results of commands to standard output.
 
 use std::io::{IsTerminal, Write};
 
@@ -13,7 +13,7 @@ pub(crate) fn print(text: &str) -> Outcome {
     Ok(())
 }
 
-/// Whether a person reads it.
+/// Returns whether standard output is a terminal.
 pub(crate) fn is_terminal() -> bool {
     std::io::stdout().is_terminal()
 }

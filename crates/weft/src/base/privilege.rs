@@ -1,4 +1,4 @@
-//! Who may do what changes this host.
+//! The check that a command which changes this host runs as root.
 
 use anyhow::Context;
 
@@ -8,8 +8,8 @@ use crate::base::hints;
 
 /// Fails unless we are root.
 pub(crate) fn need_root(program: CalledAs) -> Outcome {
-    let uid = std::fs::metadata("/proc/self").context("reading /proc/self")?;
-    if std::os::unix::fs::MetadataExt::uid(&uid) == 0 {
+    let process = std::fs::metadata("/proc/self").context("reading /proc/self")?;
+    if std::os::unix::fs::MetadataExt::uid(&process) == 0 {
         Ok(())
     } else {
         Err(Failure::exit(1, hints::needs_root(program)))

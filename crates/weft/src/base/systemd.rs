@@ -1,4 +1,4 @@
-//! Where systemd runs: the units of the package (`packaging/`), and a transient one for `launch`.
+//! Controls Weft's systemd units: those of the package (`packaging/`), and a transient scope for `launch`.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,8 +23,8 @@ const UNITS: [(&str, &str); 2] = [
 /// Where systemd looks for units that no package has installed.
 const LOCAL_UNITS: &str = "/usr/local/lib/systemd/system";
 
-/// What runs a program so that it outlives the session it was started from: in a scope, which leaves it our input, output
-/// and namespaces. Whoever has no systemd to ask gets the bare program, and so does a unit, unless it `leaves_unit`.
+/// Returns a command that runs a program in its own scope, so that it outlives the login session. A scope keeps our input, output
+/// and namespaces. The program runs directly if systemd is unavailable, and also inside a unit, unless it `leaves_unit`.
 pub(crate) fn in_own_unit(program: &Path, leaves_unit: bool) -> Command {
     let scope = |unit: &str, option: Option<&str>| {
         let mut command = Command::new("systemd-run");
@@ -45,8 +45,9 @@ pub(crate) fn in_own_unit(program: &Path, leaves_unit: bool) -> Command {
             .arg("help")
             .stdin(Stdio::null())
             .output()
-            .is_ok_and(|ran| ran.status.success())
+            .is_ok_and(|output| output.status.success())
     };
+
     // Since version 258, systemd-run expands `$` in the arguments of a scope. Versions before 254 lack the option.
     let options = [Some("--expand-environment=no"), None];
     if is_running()
@@ -64,7 +65,7 @@ pub(crate) fn is_usable() -> bool {
     is_running() && has_usual_directories()
 }
 
-/// Whether our daemon can be a service.
+/// Returns whether `weft.service` is installed, and can run our daemon.
 pub(crate) fn has_service() -> bool {
     is_usable() && systemctl(&["cat", SERVICE]).is_ok()
 }
@@ -80,13 +81,14 @@ pub(crate) fn check_service() -> anyhow::Result<()> {
 /// Returns the path of this binary, if a service can run it.
 fn service_program() -> anyhow::Result<String> {
     let program = std::env::current_exe().context("locating the weft binary")?;
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "/._-+".contains(it);
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "/._-+".contains(character);
     let is_lasting = !["/tmp", "/var/tmp", "/run", "/dev"]
         .iter()
-        .any(|it| program.starts_with(it));
+        .any(|directory| program.starts_with(directory));
     let path = program
         .to_str()
-        .filter(|it| is_lasting && it.chars().all(is_plain));
+        .filter(|path| is_lasting && path.chars().all(is_plain));
     path.map(str::to_owned).with_context(|| {
         format!(
             "a service cannot run {}: install it as /usr/local/bin/weft, and run that",
@@ -95,7 +97,7 @@ fn service_program() -> anyhow::Result<String> {
     })
 }
 
-/// Installs the units for this binary, which no package has brought. Returns their directory.
+/// Installs the units for a binary that did not come from a package. Returns their directory.
 pub(crate) fn install_units() -> anyhow::Result<&'static str> {
     let path = service_program()?;
     for (name, text) in UNITS {
@@ -106,7 +108,7 @@ pub(crate) fn install_units() -> anyhow::Result<&'static str> {
     Ok(LOCAL_UNITS)
 }
 
-/// Has systemd read all unit files again.
+/// Makes systemd read all unit files again.
 pub(crate) fn reload_units() -> anyhow::Result<()> {
     systemctl(&["daemon-reload"]).map(drop)
 }
@@ -145,7 +147,7 @@ pub(crate) fn service_pid() -> Option<u32> {
     shown?.ok()?.trim().parse().ok().filter(|pid| *pid != 0)
 }
 
-/// Has the service started at each boot, with the sockets of Docker's drivers only if it has those. Returns whether that changed anything.
+/// Enables the service, and the sockets of Docker's drivers only if it has those. Returns whether that changed anything.
 pub(crate) fn enable_service(has_drivers: bool) -> anyhow::Result<bool> {
     let mut has_changed = false;
     for (unit, is_wanted) in [(SOCKET, has_drivers), (SERVICE, true)] {
@@ -163,17 +165,19 @@ pub(crate) fn starts_at_boot() -> bool {
 }
 
 fn is_enabled(unit: &str) -> bool {
-    systemctl(&["is-enabled", unit]).is_ok_and(|it| it.trim() == "enabled")
+    systemctl(&["is-enabled", unit]).is_ok_and(|state| state.trim() == "enabled")
 }
 
 /// Starts the service, and first the sockets of Docker's drivers if it has those. The error has the daemon's own reason.
 pub(crate) fn start_service(has_drivers: bool) -> anyhow::Result<()> {
     let since = format!("--since=@{}", daemon::base::clock::unix_time().as_secs());
+
     // systemd refuses to start the sockets while the service runs, or waits to be restarted.
     let needs_sockets = has_drivers && is_stopped(SOCKET) && service_pid().is_none();
     if needs_sockets {
         stop_service()?;
     }
+
     let mut units = needs_sockets.then_some(SOCKET).into_iter().chain([SERVICE]);
     let started = units.try_for_each(|unit| systemctl(&["start", unit]).map(drop));
     started.map_err(|error| {
@@ -188,11 +192,13 @@ pub(crate) fn start_service(has_drivers: bool) -> anyhow::Result<()> {
                 Some(rest) => rest.splitn(3, ' ').nth(2),
                 None => line.strip_prefix("weft: "),
             });
-        reason.map_or(error, |it| anyhow!("the daemon failed to start: {it}"))
+        reason.map_or(error, |reason| {
+            anyhow!("the daemon failed to start: {reason}")
+        })
     })
 }
 
-/// Keeps it from starting at boot, if there is one.
+/// Disables the service, if it is installed.
 pub(crate) fn disable_service() -> anyhow::Result<()> {
     if has_service() {
         systemctl(&["disable", SERVICE, SOCKET]).map(drop)
@@ -201,7 +207,7 @@ pub(crate) fn disable_service() -> anyhow::Result<()> {
     }
 }
 
-/// Stops it, if there is one: a daemon that is only signalled is started again.
+/// Stops the service, if it is installed. A signal would not be enough, because systemd would restart the daemon.
 pub(crate) fn stop_service() -> anyhow::Result<()> {
     if !has_service() {
         return Ok(());
@@ -227,18 +233,18 @@ fn systemctl(words: &[&str]) -> anyhow::Result<String> {
 }
 
 fn run(program: &str, words: &[&str]) -> anyhow::Result<String> {
-    let ran = Command::new(program)
-        // The lock of a takeover.
+    let output = Command::new(program)
+        // During a takeover, the standard input holds its lock.
         .stdin(Stdio::inherit())
         .args(words)
         .output()
         .with_context(|| format!("running {program}"))?;
-    let said = String::from_utf8_lossy(&ran.stderr);
+    let stderr = String::from_utf8_lossy(&output.stderr);
     ensure!(
-        ran.status.success(),
+        output.status.success(),
         "{program} {}: {}",
         words.join(" "),
-        said.trim()
+        stderr.trim()
     );
-    Ok(String::from_utf8_lossy(&ran.stdout).into_owned())
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
 }

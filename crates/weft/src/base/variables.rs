@@ -1,11 +1,11 @@
-//! Variables of the environment that no flag stands for. Those that stand for a flag are declared with it
+//! The environment variables that have no equivalent flag. The others are declared with their flags
 //! (`env` in `args`).
 
 use std::path::{Path, PathBuf};
 
 use daemon::base::config::{DEFAULT_RUN_DIR, DEFAULT_STATE_DIR};
 
-/// A variable and what it means.
+/// An environment variable and its help text.
 pub(crate) struct Variable {
     /// Its name.
     pub(crate) name: &'static str,
@@ -13,9 +13,9 @@ pub(crate) struct Variable {
     pub(crate) help: &'static str,
 }
 
-/// Where commands find the daemon; the daemon listens there too, unless told otherwise by flag.
+/// The address at which commands find the daemon. The daemon listens there too, unless a flag overrides it.
 pub(crate) const HTTP_ADDR: &str = "WEAVE_HTTP_ADDR";
-/// The daemon's own name for "off": here, unlike elsewhere, an empty value is one.
+/// The variable of `--status-addr`. Unlike with other variables, an empty value counts, and turns the listener off.
 pub(crate) const STATUS_ADDR: &str = "WEAVE_STATUS_ADDR";
 
 /// The addresses and ports of the client and the server of an ssh session.
@@ -26,60 +26,60 @@ pub(crate) const ROOTLESS_UID: &str = "_CONTAINERS_ROOTLESS_UID";
 
 /// The variable of `--password`.
 pub(crate) const PASSWORD: &str = "WEAVE_PASSWORD";
-/// Counts in its place if that is absent or empty.
+/// An alias that is used if [`PASSWORD`] is absent or empty.
 pub(crate) const PASSWORD_ALIAS: Variable = Variable {
     name: "WEFT_PASSWORD",
     help: "same as WEAVE_PASSWORD",
 };
-/// Both, in the order in which they count. No process that stays may inherit them.
+/// Both variables, in order of precedence. No long-lived process may inherit them.
 pub(crate) const PASSWORDS: [&str; 2] = [PASSWORD, PASSWORD_ALIAS.name];
 /// The settings file of a daemon with the usual directories.
 pub(crate) const USUAL_SETTINGS_FILE: &str = "/etc/weft/weft.toml";
 
-/// Where durable state is.
+/// The directory of the persistent state.
 pub(crate) const STATE_DIR: Variable = Variable {
     name: "WEFT_STATE_DIR",
     help: "directory for persistent state [default: /var/lib/weft]",
 };
-/// Where run files are.
+/// The directory of sockets and other runtime files.
 pub(crate) const RUN_DIR: Variable = Variable {
     name: "WEFT_RUN_DIR",
     help: "directory for the control socket, lock and log [default: /run/weft]",
 };
-/// Logs much.
+/// Turns on debug logging.
 pub(crate) const DEBUG: Variable = Variable {
     name: "WEAVE_DEBUG",
     help: "if set, same as launch --log-level debug",
 };
-/// Holds the protocol version down, so that what peers of old get can be tried.
+/// Limits the protocol version, in order to test what older peers get.
 pub(crate) const MAX_PROTOCOL_VERSION: Variable = Variable {
     name: "WEFT_MAX_PROTOCOL_VERSION",
     help: "for testing: highest protocol version; below 3, encrypted connections to Weft peers fail [default: 3]",
 };
-/// To rehearse, between Wefts, what they do with Weave Net peers. Nothing a user has to choose.
+/// Lets Weft peers use, for a test, the cipher that they use with Weave Net peers. Users need not set it.
 pub(crate) const SLEEVE_CIPHER: Variable = Variable {
     name: "WEFT_SLEEVE_CIPHER",
     help: "for testing: secretbox makes sleeve use Weave Net's cipher with Weft peers too [default: auto]",
 };
-/// Queues of the interfaces our threads serve, for who knows better than the number of cores.
+/// Overrides the number of interface queues, which otherwise follows the number of cores.
 pub(crate) const QUEUES: Variable = Variable {
     name: "WEFT_QUEUES",
     help: "number of data plane queues [default: one per core, at most 4]",
 };
 
-/// Whether the kernel forwards what it can (docs/internals/datapath.md).
+/// Turns the fast datapath on or off (docs/internals/datapath.md).
 pub(crate) const FASTDP: Variable = Variable {
     name: "WEFT_FASTDP",
     help: "off forwards all traffic in userspace, without changing the MTU [default: on]",
 };
 
-/// Whose WireGuard it is (docs/internals/datapath.md).
+/// Selects the kernel's or the userspace WireGuard (docs/internals/datapath.md).
 pub(crate) const WIREGUARD: Variable = Variable {
     name: "WEFT_WIREGUARD",
     help: "userspace uses Weft's own WireGuard even if the kernel has WireGuard [default: auto]",
 };
 
-/// Selects Weave Net's behaviour for `docker commit`. It is no flag, because release 0.1.0 could not take over from a
+/// Selects Weave Net's behaviour for `docker commit`. It is not a flag, because release 0.1.0 could not take over from a
 /// daemon with a flag that it does not know.
 pub(crate) const KEEP_ENTRYPOINT: Variable = Variable {
     name: "WEFT_KEEP_ENTRYPOINT",
@@ -128,18 +128,18 @@ pub(crate) fn without_effect() -> impl Iterator<Item = String> {
 /// The file of a passphrase that a launched daemon gets on its standard input.
 pub(crate) const LAUNCHED_PASSWORD_FILE: &str = "WEFT_LAUNCHED_PASSWORD_FILE";
 
-/// Where `dns-args` and `dns-lookup` take the name server to be.
+/// Overrides the address of the DNS server for `dns-args` and `dns-lookup`.
 pub(crate) const DNS_ADDRESS: Variable = Variable {
     name: "DNS_ADDRESS",
     help: "dns-args, dns-lookup: address of the DNS server [default: the daemon's]",
 };
-/// What `dns-args` takes the domain to be.
+/// Overrides the domain for `dns-args`.
 pub(crate) const DNS_DOMAIN: Variable = Variable {
     name: "DNS_DOMAIN",
     help: "dns-args: search domain [default: the daemon's]",
 };
 
-/// Those that are read where others' conventions are followed, in this crate or another.
+/// The variables that this or another crate reads in order to follow the conventions of other programs.
 const FOLLOWED: [(&str, &str); 32] = [
     (
         LAUNCHED_PASSWORD_FILE,
@@ -256,7 +256,7 @@ const FOLLOWED: [(&str, &str); 32] = [
     ),
 ];
 
-/// Names and lines of help of all that no flag stands for.
+/// Returns the name and the help text of each variable that has no equivalent flag.
 pub(crate) fn all() -> impl Iterator<Item = (&'static str, String)> {
     let own = VARIABLES
         .iter()
@@ -289,28 +289,28 @@ const VARIABLES: &[Variable] = &[
 ];
 
 impl Variable {
-    /// Its value, unless empty.
+    /// Returns its value, unless that is empty.
     pub(crate) fn read(&self) -> Option<String> {
         read(self.name)
     }
 }
 
-/// Where durable state is.
+/// Returns the directory of the persistent state.
 pub(crate) fn state_dir() -> PathBuf {
     directory(&STATE_DIR, DEFAULT_STATE_DIR)
 }
 
-/// Where sockets and run files are.
+/// Returns the directory of sockets and other runtime files.
 pub(crate) fn run_dir() -> PathBuf {
     directory(&RUN_DIR, DEFAULT_RUN_DIR)
 }
 
-/// Whether this is the one daemon of its machine, to which the usual files and units belong.
+/// Returns whether this is the machine's main daemon, to which the usual files and units belong.
 pub(crate) fn has_usual_directories() -> bool {
     state_dir() == Path::new(DEFAULT_STATE_DIR) && run_dir() == Path::new(DEFAULT_RUN_DIR)
 }
 
-/// Where settings are, unless a file is named.
+/// Returns the path of the default settings file.
 pub(crate) fn settings_file() -> PathBuf {
     if has_usual_directories() {
         USUAL_SETTINGS_FILE.into()
@@ -324,7 +324,7 @@ fn directory(variable: &Variable, default: &str) -> PathBuf {
     std::path::absolute(&path).unwrap_or(path)
 }
 
-/// The value of a variable, unless empty.
+/// Returns the value of a variable, unless it is empty.
 pub(crate) fn read(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }

@@ -1,8 +1,8 @@
 //! The command line, declared once: verbs, flags, environment variables, examples.
 //!
-//! What was typed becomes these types, and nothing of the system is looked at on the way (`parse`);
-//! what it means is the business of the modules that take them. Help, usage, "did you mean", completions
-//! and man pages come from the same declaration. Weave Net's verbs and flags: docs/protocol/cli-api.md 2, 3.
+//! `parse` converts the arguments to these types without looking at the system, and the modules that take them
+//! give them their meaning. Help, usage, "did you mean", completions and man pages come from the same
+//! declaration. Weave Net's verbs and flags: docs/protocol/cli-api.md 2, 3.
 
 pub(crate) mod absent;
 pub(crate) mod daemon;
@@ -686,17 +686,19 @@ pub(crate) struct PageArgs {
     pub(crate) command: Option<String>,
 }
 
-/// The declaration as a value, for parsing, help, completions and manual pages.
+/// Returns the declaration as a clap command, for parsing, help, completions and manual pages.
 pub(crate) fn declaration(program: CalledAs) -> Command {
     let command = CommandLine::command()
         .name(program.name())
         .args_override_self(true)
         .mut_subcommands(|verb| {
-            let words = verb.get_after_help().map(ToString::to_string);
-            let words = words.map(|words| words.replace("weft", program.name()));
-            in_form(program, with_passphrase_help(verb)).after_help(words.unwrap_or_default())
+            let after_help = verb.get_after_help().map(ToString::to_string);
+            let after_help =
+                after_help.map(|after_help| after_help.replace("weft", program.name()));
+            with_common_flags(program, with_passphrase_help(verb))
+                .after_help(after_help.unwrap_or_default())
         });
-    let command = in_form(program, command);
+    let command = with_common_flags(program, command);
     let lists: Vec<String> = lists(&command).iter().map(List::text).collect();
     command.after_help(lists.join("\n"))
 }
@@ -714,9 +716,9 @@ fn with_passphrase_help(verb: Command) -> Command {
     })
 }
 
-/// What holds for every verb: it takes `--json`; no value of the environment is ever shown; `-h` asks for help only where
-/// the original gives it no meaning; usage comes first where the original's words call for usage.
-fn in_form(program: CalledAs, verb: Command) -> Command {
+/// Applies what holds for every verb. It takes `--json`, and its help never shows the value of a variable. `-h` asks for help only
+/// where Weave Net gives it no other meaning. Under the name `weave`, the help begins with the usage, as Weave Net's does.
+fn with_common_flags(program: CalledAs, verb: Command) -> Command {
     let help = Arg::new("help")
         .long("help")
         .action(ArgAction::Help)
@@ -727,6 +729,7 @@ fn in_form(program: CalledAs, verb: Command) -> Command {
         .action(ArgAction::SetTrue)
         .help_heading(None::<&'static str>)
         .help("Print output and errors as JSON");
+
     let is_free = verb.get_arguments().all(|arg| arg.get_short() != Some('h'));
     let help = if is_free { help.short('h') } else { help };
     let verb = verb

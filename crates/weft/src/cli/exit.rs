@@ -31,7 +31,7 @@ fn report_with(
             let (_, status) = usage::report(program, verb, &mistake);
             let hint = mistake.hint().unwrap_or_else(|| hints::more(program, verb));
             (
-                in_words(program, &mistake.message(program), Some(&hint)),
+                format_error(program, &mistake.message(program), Some(&hint)),
                 status,
             )
         }
@@ -40,7 +40,7 @@ fn report_with(
         Failure::Refused(refusal) => {
             code = refusal.code;
             (
-                in_words(program, &refusal.error, refusal.hint.as_deref()),
+                format_error(program, &refusal.error, refusal.hint.as_deref()),
                 1,
             )
         }
@@ -48,10 +48,11 @@ fn report_with(
         Failure::Status(status) => return status.into(),
         Failure::Printed => return ExitCode::FAILURE,
         Failure::Other(error) if is_broken_pipe(&error) => return ExitCode::SUCCESS,
-        Failure::Other(error) => (in_words(program, &format!("{error:#}"), None), 1),
+        Failure::Other(error) => (format_error(program, &format!("{error:#}"), None), 1),
     };
+
     if client.json {
-        let (error, hint) = in_parts(program, &text);
+        let (error, hint) = split_error(program, &text);
         let error = match error {
             error if !error.is_empty() => error,
             _ if status == client.codes.not_found => {
@@ -72,15 +73,15 @@ fn report_with(
 }
 
 /// Formats an error in the standard form: `weft: cause`, and an optional hint line.
-fn in_words(program: CalledAs, cause: &str, hint: Option<&str>) -> String {
+fn format_error(program: CalledAs, cause: &str, hint: Option<&str>) -> String {
     match hint {
         Some(hint) => format!("{program}: {cause}\n{}", hints::line(hint)),
         None => format!("{program}: {cause}"),
     }
 }
 
-/// Splits a message from [`in_words`] into cause and hint. A Weave Net message is treated as all cause.
-fn in_parts(program: CalledAs, text: &str) -> (String, Option<String>) {
+/// Splits a message from [`format_error`] into cause and hint. A Weave Net message is treated as all cause.
+fn split_error(program: CalledAs, text: &str) -> (String, Option<String>) {
     let text = text.trim_end();
     let text = text.strip_prefix(&format!("{program}: ")).unwrap_or(text);
     match text.split_once(&format!("\n{}", hints::line(""))) {

@@ -1,4 +1,4 @@
-//! Completions and manual pages, out of the declaration.
+//! Generates shell completions and manual pages from the declaration of the command line.
 
 use anyhow::Context;
 use clap::Command;
@@ -26,7 +26,7 @@ pub(crate) fn completion(client: &Client, shell: Shell) -> Outcome {
     client.say_text(&String::from_utf8(script).context("the completion script is not valid UTF-8")?)
 }
 
-/// A command without what is hidden: completions would offer it.
+/// Returns a command without its hidden flags and subcommands, which completions would otherwise offer.
 fn visible(command: &Command) -> Command {
     let mut shown = Command::new(command.get_name().to_owned())
         .disable_help_subcommand(true)
@@ -68,10 +68,11 @@ pub(crate) fn man(client: &Client, args: &PageArgs) -> Outcome {
 }
 
 fn page(program: CalledAs, command: Command, lists: &[List]) -> std::io::Result<Vec<u8>> {
-    let words = command.get_after_help().map(ToString::to_string);
+    let after_help = command.get_after_help().map(ToString::to_string);
     let has_verbs = command.has_subcommands();
     let source = format!("{program} {}", env!("CARGO_PKG_VERSION"));
     let man = Man::new(command).source(source);
+
     let mut page = Vec::new();
     man.render_title(&mut page)?;
     man.render_name_section(&mut page)?;
@@ -81,7 +82,10 @@ fn page(program: CalledAs, command: Command, lists: &[List]) -> std::io::Result<
     if has_verbs {
         man.render_subcommands_section(&mut page)?;
     }
-    for paragraph in words.iter().flat_map(|words| words.split("\n\n")) {
+    for paragraph in after_help
+        .iter()
+        .flat_map(|after_help| after_help.split("\n\n"))
+    {
         preformatted(paragraph).to_writer(&mut page)?;
     }
     for list in lists {
@@ -90,7 +94,7 @@ fn page(program: CalledAs, command: Command, lists: &[List]) -> std::io::Result<
     Ok(page)
 }
 
-/// A paragraph below a help text: examples under their heading, or plain words.
+/// Formats a paragraph that follows a help text: examples under their heading, or plain text.
 fn preformatted(paragraph: &str) -> roff::Roff {
     let mut text = roff::Roff::new();
     let (heading, lines) = match paragraph.split_once(":\n") {

@@ -1,4 +1,4 @@
-//! Help and usage, out of the declaration.
+//! Generates help and usage texts from the declaration of the command line.
 
 use clap::Command;
 
@@ -18,7 +18,7 @@ const FIRST_ARGUMENTS: [(&str, &[&str]); 2] = [
     ("join", &["invitation", "nickname", "host"]),
 ];
 
-/// The page that `help` or `--help` asks for.
+/// Returns the page that `help` or `--help` asks for.
 pub(crate) fn page(program: CalledAs, args: &PageArgs) -> Result<String, UsageError> {
     if program == CalledAs::Weft && args.command.as_deref() == Some(ALL) {
         return Ok(in_full(program, None));
@@ -26,10 +26,10 @@ pub(crate) fn page(program: CalledAs, args: &PageArgs) -> Result<String, UsageEr
     Ok(text(program, known(program, args)?))
 }
 
-/// The help of a verb, or the overview.
+/// Returns the help of a verb, or the overview.
 pub(crate) fn text(program: CalledAs, verb: Option<&str>) -> String {
     match (program, verb) {
-        (CalledAs::Weft, None) => wrapped(with(program, None, help_overview::text)),
+        (CalledAs::Weft, None) => wrapped(render_with(program, None, help_overview::text)),
         _ => in_full(program, verb),
     }
 }
@@ -61,17 +61,21 @@ fn shortened(verb: Command) -> Command {
 }
 
 fn in_full(program: CalledAs, verb: Option<&str>) -> String {
-    with(program, verb, |command| command.render_help().to_string())
+    render_with(program, verb, |command| command.render_help().to_string())
 }
 
-/// The usage of a verb, or of the program: one line.
+/// Returns the usage line of a verb, or of the program.
 pub(crate) fn usage(program: CalledAs, verb: Option<&str>) -> String {
-    with(program, verb, |command| command.render_usage().to_string())
+    render_with(program, verb, |command| command.render_usage().to_string())
         .trim_end()
         .to_owned()
 }
 
-fn with(program: CalledAs, verb: Option<&str>, render: impl Fn(&mut Command) -> String) -> String {
+fn render_with(
+    program: CalledAs,
+    verb: Option<&str>,
+    render: impl Fn(&mut Command) -> String,
+) -> String {
     let mut command = declaration(program).mut_subcommands(shortened);
     if !is_terminal() {
         // A width of 0 turns wrapping off, so that grep finds a flag with its description.
@@ -84,7 +88,7 @@ fn with(program: CalledAs, verb: Option<&str>, render: impl Fn(&mut Command) -> 
     }
 }
 
-/// The verb a page is asked for, if there is such a verb.
+/// Returns the verb whose page is requested, or `None` for the overview. Fails if there is no such verb.
 pub(crate) fn known(program: CalledAs, args: &PageArgs) -> Result<Option<&str>, UsageError> {
     let Some(word) = args.command.as_deref() else {
         return Ok(None);

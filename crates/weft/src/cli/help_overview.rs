@@ -36,16 +36,18 @@ pub(super) fn text(command: &mut Command) -> String {
     let about = |command: &Command| command.get_about().map(ToString::to_string);
     let usage = command.render_usage();
     let mut text = format!("{}\n\n{usage}\n", about(command).unwrap_or_default());
+
     text.push_str("\nCommon commands:\n");
     for name in COMMON {
         let about = command.find_subcommand(name).and_then(about);
         let _ = writeln!(text, "  {name:<9}{}", about.unwrap_or_default());
     }
+
     text.push_str("\nAll commands, by task:\n");
     for (task, names) in GROUPS {
         let verbs = names
             .split(' ')
-            .filter_map(|it| command.find_subcommand(it));
+            .filter_map(|name| command.find_subcommand(name));
         let verbs = Vec::from_iter(verbs.map(with_aliases));
         let _ = writeln!(text, "  {task:<23}{}", verbs.join(", "));
     }
@@ -76,9 +78,9 @@ mod tests {
     #[test]
     fn the_groups_have_every_visible_command_and_nothing_else() {
         let command = declaration(CalledAs::Weft);
-        let visible = command.get_subcommands().filter(|it| !it.is_hide_set());
+        let visible = command.get_subcommands().filter(|verb| !verb.is_hide_set());
         let visible = BTreeSet::from_iter(visible.map(Command::get_name));
-        let grouped = BTreeSet::from_iter(GROUPS.iter().flat_map(|it| it.1.split(' ')));
+        let grouped = BTreeSet::from_iter(GROUPS.iter().flat_map(|(_, names)| names.split(' ')));
         let differing = Vec::from_iter(visible.symmetric_difference(&grouped));
         assert!(differing.is_empty(), "correct GROUPS for {differing:?}");
         assert!(COMMON.iter().all(|name| visible.contains(name)));

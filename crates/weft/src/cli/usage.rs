@@ -18,15 +18,16 @@ pub(crate) fn report(program: CalledAs, verb: Option<&str>, mistake: &UsageError
     if let UsageError::Variable { .. } | UsageError::VariableNotText(_) = mistake {
         return (format!("{}\n", mistake.message(program)), 1);
     }
+
     let code = argv0::codes(verb).usage;
     let text = match program {
-        CalledAs::Weave => in_words_of_weave(verb, mistake),
-        CalledAs::Weft => in_our_words(verb, mistake),
+        CalledAs::Weave => text_for_weave(verb, mistake),
+        CalledAs::Weft => text_for_weft(verb, mistake),
     };
     (text, code)
 }
 
-fn in_words_of_weave(verb: Option<&str>, mistake: &UsageError) -> String {
+fn text_for_weave(verb: Option<&str>, mistake: &UsageError) -> String {
     let program = CalledAs::Weave;
     let message = mistake.message(program);
     // In Weave Net, the daemon's flag parser points to the help, while the script prints it.
@@ -37,11 +38,12 @@ fn in_words_of_weave(verb: Option<&str>, mistake: &UsageError) -> String {
     }
 }
 
-fn in_our_words(verb: Option<&str>, mistake: &UsageError) -> String {
+fn text_for_weft(verb: Option<&str>, mistake: &UsageError) -> String {
     let program = CalledAs::Weft;
     if matches!(mistake, UsageError::Verb { word, .. } if word.is_empty()) {
         return help::text(program, None);
     }
+
     let mut lines = vec![format!("{program}: {}", mistake.message(program))];
     lines.extend(mistake.hint().map(|hint| hints::line(&hint)));
     lines.push(String::new());

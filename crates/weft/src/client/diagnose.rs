@@ -13,13 +13,13 @@ use wire::quote::printable;
 use crate::base::argv0::CalledAs;
 use crate::base::hints;
 use crate::base::variables::{RUN_DIR, STATE_DIR, Variable, run_dir, state_dir};
-use crate::client::timeout::{Silence, TIMEOUT};
+use crate::client::timeout::{TIMEOUT, TimedOut};
 use crate::weave_net;
 
 /// Returns the error message for a `request`, such as `GET /status`, that timed out.
-pub(crate) fn hanging(program: CalledAs, request: &str, silence: Silence) -> String {
+pub(crate) fn hanging(program: CalledAs, request: &str, timed_out: TimedOut) -> String {
     let (why, hint) = match Lock::holder(&state_dir()) {
-        _ if silence.lives => (
+        _ if timed_out.is_alive => (
             "it responds to other requests, so it is busy or waiting for Docker".to_owned(),
             format!("try again, or see '{program} log'"),
         ),
@@ -40,15 +40,20 @@ pub(crate) fn held_up(program: CalledAs, pid: u32) -> (String, String) {
         let hint = format!("resume it with 'kill -CONT {pid}'");
         return (format!("process {pid} is stopped"), hint);
     }
+
     let threads = fs::read_dir(format!("/proc/{pid}/task")).into_iter();
     let mut threads = threads.flatten().flatten().map(|thread| thread.path());
+
+    // `D` is the state of uninterruptible sleep.
     if let Some(thread) = threads.find(|thread| state(thread) == Some('D')) {
         let read = |name| fs::read_to_string(thread.join(name)).unwrap_or_default();
-        let (name, place) = (read("comm"), read("wchan"));
+        let name = read("comm");
+        let place = read("wchan");
         let name = name.trim();
         let why = format!("thread {name} of process {pid} is blocked in the kernel, in {place}");
         return (why, "check the disk and 'dmesg'".to_owned());
     }
+
     let hint =
         format!("'kill -QUIT {pid}' logs the state of its threads; '{program} stop' stops it");
     (format!("process {pid} is running"), hint)
@@ -76,11 +81,12 @@ pub(crate) fn not_listening(program: CalledAs) -> String {
             "{program}: Weave Net is running on this host, but does not answer at this address\n{hint}"
         );
     }
-    let is_watched = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_some();
+
+    let is_supervised = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_some();
     match last_fatal_error() {
-        Some(words) if is_watched => {
+        Some(error) if is_supervised => {
             let hint = hints::line(&format!("see '{program} log'"));
-            format!("{program}: the daemon has died and is being restarted: {words}\n{hint}")
+            format!("{program}: the daemon has died and is being restarted: {error}\n{hint}")
         }
         Some(_) | None => hints::not_running(program).to_owned(),
     }
@@ -90,11 +96,11 @@ pub(crate) fn not_listening(program: CalledAs) -> String {
 pub(crate) fn last_fatal_error() -> Option<String> {
     let log = fs::read(run_dir().join(LOG_NAME)).ok()?;
     let log = String::from_utf8_lossy(&log);
-    let mut since_it_ran = log
+    let mut since_last_start = log
         .lines()
         .rev()
         .take_while(|line| !line.contains("Our name is"));
-    since_it_ran.find_map(|line| {
+    since_last_start.find_map(|line| {
         message(line)
             .filter(|_| line.starts_with("FATA"))
             .map(str::to_owned)
@@ -111,20 +117,22 @@ pub(crate) fn elsewhere(program: CalledAs) -> Option<String> {
     let network = fs::read_link("/proc/self/ns/net").ok()?;
     let processes = fs::read_dir("/proc").ok()?.flatten();
     let pids = processes.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
-    let is_here =
-        |pid: &u32| fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|its| its == network);
+    let is_here = |pid: &u32| {
+        fs::read_link(format!("/proc/{pid}/ns/net")).is_ok_and(|namespace| namespace == network)
+    };
     let mut others = pids.filter(is_here).filter_map(directories);
     let (pid, run, state) =
         others.find(|(_, run, state)| (run, state) != (&run_dir(), &state_dir()))?;
+
     let [run, state] = [run, state].map(|path| printable(&path.to_string_lossy()));
-    let ours = run_dir();
+    let own_run_dir = run_dir();
     let hint = format!(
         "set {}={run} {}={state} to use that daemon",
         RUN_DIR.name, STATE_DIR.name
     );
     Some(format!(
         "{program}: no daemon uses the run directory {}; process {pid} uses {run}\n{}",
-        ours.display(),
+        own_run_dir.display(),
         hints::line(&hint)
     ))
 }
@@ -141,6 +149,7 @@ fn directories(pid: u32) -> Option<(u32, PathBuf, PathBuf)> {
     if !status.lines().any(|line| line == "Uid:\t0\t0\t0\t0") {
         return None;
     }
+
     let environment = fs::read(format!("/proc/{pid}/environ")).ok()?;
     let directory = |variable: &Variable, default: &str| {
         let mut entries = environment.split(|byte| *byte == 0);

@@ -20,54 +20,56 @@ const FIRST_PULSE: Duration = Duration::from_secs(1);
 
 /// The error for a request that timed out.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Silence {
+pub(crate) struct TimedOut {
     /// Whether the daemon answered on the second connection.
-    pub(crate) lives: bool,
+    pub(crate) is_alive: bool,
 }
 
-enum Heard<T> {
-    Answer(T),
+enum Event<T> {
+    Response(T),
     Pulse(Option<Pulse>),
 }
 
-/// Waits for the result of `request`. `pulse` is the liveness check. If `tell` is given, the wait continues while the
-/// daemon is alive, and `tell` gets the check results after the timeout. Abandoned threads end with the process.
+/// Waits for the result of `request`. `pulse` is the liveness check. If `report_progress` is given, the wait continues
+/// while the daemon is alive, and it gets the check results after the timeout. Abandoned threads end with the process.
 pub(crate) fn wait<T: Send + 'static>(
     request: impl FnOnce() -> T + Send + 'static,
     pulse: fn() -> Option<Pulse>,
-    mut tell: Option<impl FnMut(Pulse)>,
-) -> Result<T, Silence> {
-    let (sender, heard) = channel();
-    aside(&sender, || Heard::Answer(request()));
+    mut report_progress: Option<impl FnMut(Pulse)>,
+) -> Result<T, TimedOut> {
+    let (sender, events) = channel();
+    spawn_sending(&sender, || Event::Response(request()));
+
     let start = clock::now();
-    let (mut pulse_due, mut end) = (start + FIRST_PULSE, Some(start + TIMEOUT));
-    let mut lives = false;
+    let mut pulse_due = start + FIRST_PULSE;
+    let mut deadline = Some(start + TIMEOUT);
+    let mut is_alive = false;
     loop {
-        let next = end.map_or(pulse_due, |end| end.min(pulse_due));
-        match heard.recv_timeout(next.saturating_duration_since(clock::now())) {
-            Ok(Heard::Answer(answer)) => return Ok(answer),
-            Ok(Heard::Pulse(None)) => {}
-            Ok(Heard::Pulse(Some(pulse))) => {
-                lives = true;
-                if let Some(tell) = &mut tell {
-                    end = None;
+        let next = deadline.map_or(pulse_due, |deadline| deadline.min(pulse_due));
+        match events.recv_timeout(next.saturating_duration_since(clock::now())) {
+            Ok(Event::Response(response)) => return Ok(response),
+            Ok(Event::Pulse(None)) => {}
+            Ok(Event::Pulse(Some(pulse))) => {
+                is_alive = true;
+                if let Some(report_progress) = &mut report_progress {
+                    deadline = None;
                     if clock::now() - start > TIMEOUT {
-                        tell(pulse);
+                        report_progress(pulse);
                     }
                 }
             }
-            Err(_) if end == Some(next) => return Err(Silence { lives }),
+            Err(_) if deadline == Some(next) => return Err(TimedOut { is_alive }),
             Err(_) => {
-                aside(&sender, move || Heard::Pulse(pulse()));
-                lives = false;
+                spawn_sending(&sender, move || Event::Pulse(pulse()));
+                is_alive = false;
                 pulse_due = clock::now() + TIMEOUT;
-                end = end.or(Some(pulse_due));
+                deadline = deadline.or(Some(pulse_due));
             }
         }
     }
 }
 
-fn aside<T: Send + 'static>(sender: &Sender<T>, work: impl FnOnce() -> T + Send + 'static) {
+fn spawn_sending<T: Send + 'static>(sender: &Sender<T>, work: impl FnOnce() -> T + Send + 'static) {
     let sender = sender.clone();
     // The receiver is gone if the work took too long.
     std::thread::spawn(move || drop(sender.send(work())));

@@ -14,19 +14,20 @@ pub(crate) fn acknowledge(client: &Client, args: AcknowledgeArgs) -> Outcome {
     let request =
         serde_json::to_string(&Acknowledge { id, word, undo }).map_err(anyhow::Error::from)?;
     let body = Some(("application/json", request.as_str()));
-    let answer = client.exchange("POST", ACKNOWLEDGE_ROUTE, None, body)?;
-    if answer.status == 404 {
+    let response = client.exchange("POST", ACKNOWLEDGE_ROUTE, None, body)?;
+    if response.status == 404 {
         let error = "the daemon is Weave Net, or a Weft without acknowledge; run 'weft upgrade'";
         return Err(anyhow!(error).into());
     }
     let changed: Acknowledged =
-        serde_json::from_str(&client.served(answer)?).map_err(anyhow::Error::from)?;
+        serde_json::from_str(&client.served(response)?).map_err(anyhow::Error::from)?;
+
     let mark = if undo {
         "Reported again"
     } else {
         "Acknowledged"
     };
     let lines = changed.troubles.iter();
-    let lines = lines.map(|it| format!("{mark}: [{}] {}\n", it.id, it.what));
+    let lines = lines.map(|trouble| format!("{mark}: [{}] {}\n", trouble.id, trouble.what));
     client.say(&changed, &lines.collect::<String>())
 }

@@ -26,6 +26,7 @@ pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
     if !policy.is_empty() {
         super::policy::require_enforcement(client)?;
     }
+
     let request = AttachRequest {
         policy,
         target,
@@ -36,18 +37,19 @@ pub(crate) fn attach(client: &Client, args: AttachArgs) -> Outcome {
         without_dns: names.without_dns,
         hosts: (names.rewrite_hosts || !names.add_host.is_empty()).then_some(names.add_host),
     };
-    let mut answer = request_change(
+    let mut response = request_change(
         client,
         ADDRESSES,
         "/v1/attach",
         &request,
         &request.addresses,
     )?;
+
     if !request.policy.is_empty() {
-        let warning = super::policy::bypass_warning(client, &answer.addresses);
-        answer.warnings.extend(warning);
+        let warning = super::policy::bypass_warning(client, &response.addresses);
+        response.warnings.extend(warning);
     }
-    show_change(client, answer)
+    show_change(client, response)
 }
 
 pub(crate) fn detach(client: &Client, args: DetachArgs) -> Outcome {
@@ -121,16 +123,18 @@ pub(crate) fn ps(client: &Client, args: &PsArgs) -> Outcome {
     let wanted = wanted.iter().map(|(kind, text)| (*kind, text.as_str()));
     let names = (client.json || is_terminal()).then_some(("names", "true"));
     let query = api::client::encode_form(wanted.chain(names));
+
     let asks_docker = !args.containers.is_empty();
-    let asker = if asks_docker {
+    let requester = if asks_docker {
         client.waiting("Docker")
     } else {
         *client
     };
-    let mut listed: Vec<Attachment> = asker.get_json(&format!("/v1/ps?{query}"))?;
-    listed
-        .iter_mut()
-        .for_each(|it| hide_derived(client, &mut it.addresses));
+    let mut listed: Vec<Attachment> = requester.get_json(&format!("/v1/ps?{query}"))?;
+    for attachment in &mut listed {
+        hide_derived(client, &mut attachment.addresses);
+    }
+
     if is_terminal() {
         client.say(&listed, &table(&listed))
     } else {
@@ -156,23 +160,26 @@ fn hide_derived(client: &Client, addresses: &mut Vec<String>) {
         let ipv4 = Vec::from_iter(
             addresses
                 .iter()
-                .filter_map(|it| it.parse::<wire::Ipv4Cidr>().ok()),
+                .filter_map(|text| text.parse::<wire::Ipv4Cidr>().ok()),
         );
         let is_derived = |cidr: Cidr| {
-            cidr.is_ipv6() && ipv4.iter().any(|it| cidr.stands_for(it.address().into()))
+            cidr.is_ipv6()
+                && ipv4
+                    .iter()
+                    .any(|ipv4| cidr.stands_for(ipv4.address().into()))
         };
-        addresses.retain(|it| !it.parse().is_ok_and(is_derived));
+        addresses.retain(|text| !text.parse().is_ok_and(is_derived));
     }
 }
 
-/// For people: a header, and columns.
+/// Formats the attachments as a table for a terminal.
 fn table(listed: &[Attachment]) -> String {
-    let row = |of: &Attachment| {
+    let row = |attachment: &Attachment| {
         vec![
-            of.id.clone(),
-            of.name.clone().unwrap_or_default(),
-            of.mac.clone(),
-            of.addresses.join(" "),
+            attachment.id.clone(),
+            attachment.name.clone().unwrap_or_default(),
+            attachment.mac.clone(),
+            attachment.addresses.join(" "),
         ]
     };
     report::table::table(
@@ -182,7 +189,7 @@ fn table(listed: &[Attachment]) -> String {
     )
 }
 
-/// `id mac address…`; an empty line for what is not attached.
+/// Formats `id mac address…`, or an empty line for a container that is not attached.
 fn line(attachment: &Attachment) -> String {
     if attachment.mac.is_empty() {
         return "\n".to_owned();
@@ -192,7 +199,7 @@ fn line(attachment: &Attachment) -> String {
     words.join(" ") + "\n"
 }
 
-/// Without `--netns` or `--pid` the last word is a container.
+/// Splits the arguments into the target and the addresses. Without `--netns` or `--pid`, the last one is a container.
 fn target_and_addresses(
     flags: &TargetFlags,
     mut words: Vec<String>,
@@ -207,11 +214,12 @@ fn target_and_addresses(
     Ok((target, words))
 }
 
-/// What flags name; `None` when it has to be a container.
+/// Returns the target that `--netns` or `--pid` names, or `None` if it has to be a container.
 pub(crate) fn target(flags: &TargetFlags) -> Option<Target> {
-    let netns = flags.netns.as_deref();
-    let netns = netns.map(|text| Target::Netns(absolute(text)));
-    netns.or_else(|| flags.pid.map(Target::Pid))
+    match &flags.netns {
+        Some(text) => Some(Target::Netns(absolute(text))),
+        None => flags.pid.map(Target::Pid),
+    }
 }
 
 fn is_address(text: &str) -> bool {
@@ -219,7 +227,7 @@ fn is_address(text: &str) -> bool {
     has_mark || text.parse::<IpAddr>().is_ok()
 }
 
-/// Names stay names; paths become absolute, since the daemon has its own working directory.
+/// Makes a path absolute, because the daemon has its own working directory. A namespace name is left as it is.
 fn absolute(text: &str) -> String {
     if !text.contains('/') {
         return text.to_owned();
@@ -253,7 +261,7 @@ fn warn_of_reserved(addresses: &[String]) {
     }));
 }
 
-/// Refuses an address without a prefix length, with the one to add: that of the default subnet if it is in there.
+/// Refuses an address without a prefix length, and suggests one: that of the default subnet, if the address is in it.
 fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
     let bare = addresses.iter().find_map(|text| {
         let address = text.trim_start_matches("ip:").trim_start_matches("net:");
@@ -262,6 +270,7 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
     let Some((text, address)) = bare else {
         return Ok(());
     };
+
     let program = client.program;
     let ipv6_range = || {
         client
@@ -275,6 +284,7 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
             format!("{program}: address {text} is IPv6; only IPv4 addresses are supported");
         return Err(Failure::exit(1, message));
     }
+
     let default = client.get_if_there("/ipinfo/defaultsubnet")?;
     let default = default.and_then(|subnet| subnet.trim().parse::<Cidr>().ok());
     let default = default.filter(|subnet| subnet.contains(address) && !text.starts_with("net:"));
@@ -293,7 +303,7 @@ fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
     Err(Failure::exit(1, message))
 }
 
-/// Has addresses given or taken, and prints them without their prefix lengths, as Weave Net does.
+/// Sends a request that adds or removes addresses, and prints them without their prefix lengths, as Weave Net does.
 fn change(
     client: &Client,
     awaited: &'static str,
@@ -318,17 +328,18 @@ fn request_change(
     client.waiting(awaited).post_json(path, request)
 }
 
-fn show_change(client: &Client, mut answer: Addresses) -> Outcome {
-    hide_derived(client, &mut answer.addresses);
-    for warning in &answer.warnings {
+fn show_change(client: &Client, mut response: Addresses) -> Outcome {
+    hide_derived(client, &mut response.addresses);
+    for warning in &response.warnings {
         eprintln!("WARNING: {warning}");
     }
-    let bare: Vec<&str> = answer
+
+    let bare: Vec<&str> = response
         .addresses
         .iter()
         .map(|text| text.split('/').next().unwrap_or(text))
         .collect();
-    client.say(&answer, &format!("{}\n", bare.join(" ")))
+    client.say(&response, &format!("{}\n", bare.join(" ")))
 }
 
 #[cfg(test)]

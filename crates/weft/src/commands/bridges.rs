@@ -31,6 +31,7 @@ pub(crate) fn bridge_type(client: &Client) -> Outcome {
             client.program
         )
     })?;
+
     let has_fastdp = state.ports.iter().any(|port| port.kind == LinkKind::Vxlan);
     let kind = if has_fastdp {
         "bridged_fastdp"
@@ -56,6 +57,7 @@ pub(crate) fn docker_bridge_ip(client: &Client) -> Outcome {
         )
     };
     let address = cidr.ok_or_else(missing)?.address();
+
     // Scripts get no newline, as from Weave Net.
     let end = if crate::base::output::is_terminal() {
         "\n"

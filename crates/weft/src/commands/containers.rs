@@ -13,13 +13,13 @@ pub(crate) fn list(client: &Client) -> Outcome {
     client.say(&hosts, &report::containers::list(&hosts))
 }
 
-/// Has the daemon ask all hosts.
+/// Asks the daemon for the containers of all hosts.
 pub(super) fn ask(client: &Client) -> Result<Vec<Host>, Failure> {
-    let answer = client
+    let response = client
         .waiting("the other hosts")
         .exchange("GET", ROUTE, None, None)?;
-    if answer.status == 404 {
+    if response.status == 404 {
         return Err(anyhow!("the daemon is Weave Net, or a Weft that cannot ask other hosts for their containers; run 'weft upgrade'").into());
     }
-    Ok(serde_json::from_str(&client.served(answer)?).map_err(anyhow::Error::from)?)
+    Ok(serde_json::from_str(&client.served(response)?).map_err(anyhow::Error::from)?)
 }

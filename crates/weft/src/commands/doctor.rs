@@ -39,23 +39,26 @@ pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
             ),
         ));
     }
-    let (of_daemon, daemon, is_running) = daemon_state::ask(client.program);
+
+    let (daemon_check, daemon, is_running) = daemon_state::ask(client.program);
     let file = args
         .config
         .as_ref()
-        .or_else(|| daemon.as_ref()?.1.get("config"))
+        .or_else(|| daemon.as_ref()?.flags.get("config"))
         .cloned();
-    let (config, of_settings) =
+
+    // If the settings are invalid, that is a finding, and the other checks use the defaults.
+    let (config, settings_findings) =
         match read_settings(client.program, file.as_deref(), daemon.is_none()) {
             Ok(config) => (config, Vec::new()),
             Err(failure) => {
                 let defaults = read_settings(client.program, Some(""), false)
-                    .map_err(|it| Failure::exit(2, words(client.program, &it)))?;
+                    .map_err(|failure| Failure::exit(2, one_line(client.program, &failure)))?;
                 (
                     defaults,
                     vec![finding(
                         Kind::SettingsInvalid,
-                        words(client.program, &failure),
+                        one_line(client.program, &failure),
                     )],
                 )
             }
@@ -65,17 +68,19 @@ pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
         daemon,
         is_running,
     };
+
     let mut all = vec![
-        of_daemon,
-        check("settings", "the settings are valid", of_settings),
+        daemon_check,
+        check("settings", "the settings are valid", settings_findings),
     ];
     all.extend(network::acknowledged(setup));
     all.push(paths::preferred(setup));
     all.extend(run_checks(client, setup, args));
     all.extend(compose::projects(client, setup, args.all));
     let hosts = args.all.then(|| network::hosts(client, setup));
-    let (of_hosts, hosts) = hosts.unwrap_or_default();
-    all.extend(of_hosts);
+    let (host_checks, hosts) = hosts.unwrap_or_default();
+    all.extend(host_checks);
+
     let (mut diagnosis, status) = report::doctor::diagnose(all);
     diagnosis.hosts = hosts;
     client.say(&diagnosis, &report::doctor::text(&diagnosis))?;
@@ -103,7 +108,7 @@ fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
     let mut all = Vec::new();
     std::thread::scope(|scope| {
         let threads = checks.map(|check| scope.spawn(check));
-        let of_peer = args
+        let peer_checks = args
             .peer
             .as_ref()
             .map(|host| peer::ports(client, setup, host));
@@ -112,7 +117,7 @@ fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         }));
-        all.extend(of_peer.into_iter().flatten());
+        all.extend(peer_checks.into_iter().flatten());
     });
     all
 }
@@ -129,12 +134,13 @@ fn read_settings(
             .chain(file.map(|path| format!("--config={path}"))),
     );
     let typed =
-        parse(program, &words, &|name| std::env::var_os(name)).map_err(|wrong| wrong.mistake)?;
-    let whole = settings::add_file(program, typed)?;
-    let Verb::Daemon(args) = &whole.verb else {
+        parse(program, &words, &|name| std::env::var_os(name)).map_err(|error| error.mistake)?;
+    let invocation = settings::add_file(program, typed)?;
+    let Verb::Daemon(args) = &invocation.verb else {
         unreachable!("the first word is that verb");
     };
-    let options = Options::new(args, &whole.given);
+
+    let options = Options::new(args, &invocation.given);
     if with_passphrase && args.encryption.password_file.as_deref() != Some("-") {
         options.config(options.password()?.as_ref())
     } else {
@@ -143,7 +149,7 @@ fn read_settings(
 }
 
 /// Returns a failure as one line.
-fn words(program: CalledAs, failure: &Failure) -> String {
+fn one_line(program: CalledAs, failure: &Failure) -> String {
     let text = if let Failure::Wrong(mistake) = failure {
         mistake.message(program)
     } else {

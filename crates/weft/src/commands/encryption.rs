@@ -1,4 +1,4 @@
-//! `rotate-keys` and `verify-encryption`: the daemon does it, this tells.
+//! `rotate-keys` and `verify-encryption`: the daemon does the work, and this module prints the result.
 
 use api::v1::Rotation;
 use api::verification::Verification;
@@ -11,6 +11,7 @@ use crate::client::Client;
 /// Fails if a peer has not answered yet.
 pub(crate) fn rotate_keys(client: &Client) -> Outcome {
     let rotation: Rotation = client.post_json("/v1/rotate-keys", &json!({}))?;
+
     let renewed = rotation.renewed.iter();
     let renewed = renewed.map(|peer| format!("{peer}: renewed\n"));
     let agreed = rotation.agreed.iter();
@@ -22,6 +23,7 @@ pub(crate) fn rotate_keys(client: &Client) -> Outcome {
         format!("{peer}: not renewed, because the peer runs Weave Net or an older Weft release, or the tunnel uses IPsec\n")
     });
     let mut text: String = renewed.chain(agreed).chain(fixed).collect();
+
     let pending: Vec<_> = rotation.pending.iter().map(ToString::to_string).collect();
     if text.is_empty() && pending.is_empty() {
         text += "no connection is encrypted\n";
@@ -36,18 +38,23 @@ pub(crate) fn rotate_keys(client: &Client) -> Outcome {
             "key_age in 'weft status connections' shows when the keys have been renewed".to_owned(),
         ),
     });
-    tell(client, &rotation, &text, failure)
+    print_result(client, &rotation, &text, failure)
 }
 
-/// Fails unless all connections were seen to be sealed.
+/// Fails unless all connections were observed to be encrypted.
 pub(crate) fn verify(client: &Client) -> Outcome {
-    let seen: Verification = client.post_json("/v1/verify-encryption", &json!({}))?;
-    let text = report::verification::text(&seen);
-    tell(client, &seen, &text, report::verification::failure(&seen))
+    let verification: Verification = client.post_json("/v1/verify-encryption", &json!({}))?;
+    let text = report::verification::text(&verification);
+    print_result(
+        client,
+        &verification,
+        &text,
+        report::verification::failure(&verification),
+    )
 }
 
-/// Prints what was found, also beside a failure.
-fn tell(
+/// Prints the result, even if the command fails.
+fn print_result(
     client: &Client,
     found: &impl Serialize,
     text: &str,

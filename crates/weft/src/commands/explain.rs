@@ -15,15 +15,16 @@ pub(crate) fn explain(client: &Client, args: ExplainArgs) -> Outcome {
         port,
         ipv6,
     } = args;
-    let wrong = |text: &str, why| {
+    let invalid_port = |text: &str, why| {
         Failure::exit(
             client.codes.usage,
             format!("{}: invalid --port {text:?}: {why}", client.program),
         )
     };
     let port = port
-        .map(|text| text.parse().map_err(|why| wrong(&text, why)))
+        .map(|text| text.parse().map_err(|why| invalid_port(&text, why)))
         .transpose()?;
+
     let request = serde_json::to_string(&Request {
         from,
         to,
@@ -31,20 +32,21 @@ pub(crate) fn explain(client: &Client, args: ExplainArgs) -> Outcome {
         ipv6,
     })
     .map_err(anyhow::Error::from)?;
-    let answer = client.waiting("the probes").exchange(
+    let response = client.waiting("the probes").exchange(
         "POST",
         ROUTE,
         None,
         Some(("application/json", &request)),
     )?;
-    if answer.status == 404 {
+    if response.status == 404 {
         return Err(anyhow!(
             "the daemon is Weave Net, or a Weft without explain; run 'weft upgrade'"
         )
         .into());
     }
+
     let explanation: Explanation =
-        serde_json::from_str(&client.served(answer)?).map_err(anyhow::Error::from)?;
+        serde_json::from_str(&client.served(response)?).map_err(anyhow::Error::from)?;
     client.say(&explanation, &report::explain::text(&explanation))?;
     if explanation.result == Verdict::Passed {
         Ok(())

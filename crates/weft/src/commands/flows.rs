@@ -21,23 +21,26 @@ pub(crate) fn flows(client: &Client, args: &FlowsArgs) -> Outcome {
     let since = args
         .since
         .as_deref()
-        .map(|it| duration_of(it, Duration::from_secs(1)));
+        .map(|text| duration_of(text, Duration::from_secs(1)));
     let since = since
         .transpose()
         .map_err(|why| anyhow!("invalid --since {why}"))?;
-    let since_secs = since.map(|it| it.as_secs());
+    let since_secs = since.map(|duration| duration.as_secs());
     if args.output.graph && !client.json && is_terminal() {
         return Err(anyhow!("the image is an SVG file: run 'weft flows --graph > flows.svg', and open that in a browser").into());
     }
+
     if args.output.follow {
         return follow(client, args);
     }
+
     let mut flows = fetch(client, args, since_secs)?;
     if let Some(name) = &args.output.suggest {
         let suggestion = suggest::suggest(&flows, name, since_secs).map_err(|why| anyhow!(why))?;
         return client.say(&suggestion, &suggestion.text());
     }
-    flows.flows.retain(|it| is_selected(it, args));
+
+    flows.flows.retain(|flow| is_selected(flow, args));
     let mut notes = text::coverage(&flows, since_secs);
     if args.name.is_some() && flows.flows.is_empty() {
         notes
@@ -59,23 +62,24 @@ fn is_selected(flow: &Flow, args: &FlowsArgs) -> bool {
 }
 
 fn fetch(client: &Client, args: &FlowsArgs, since_secs: Option<u64>) -> Result<Flows, Failure> {
-    let since = since_secs.map(|it| format!("&since_secs={it}"));
+    let since = since_secs.map(|seconds| format!("&since_secs={seconds}"));
     let path = format!("{ROUTE}?local={}{}", args.local, since.unwrap_or_default());
     let client = client.waiting("the other hosts");
-    let answer = client.exchange("GET", &path, None, None)?;
-    if answer.status == 404 {
+    let response = client.exchange("GET", &path, None, None)?;
+    if response.status == 404 {
         return Err(anyhow!(
             "the daemon is Weave Net, or a Weft without flows: run 'weft upgrade'"
         )
         .into());
     }
+
     let flows: Flows =
-        serde_json::from_str(&client.served(answer)?).context("reading the daemon's answer")?;
-    if flows.hosts.iter().all(|it| it.observed_secs.is_none())
+        serde_json::from_str(&client.served(response)?).context("reading the daemon's answer")?;
+    if flows.hosts.iter().all(|host| host.observed_secs.is_none())
         && flows
             .hosts
             .first()
-            .is_some_and(|it| it.state == HostState::Off)
+            .is_some_and(|host| host.state == HostState::Off)
     {
         let hosts = if args.local {
             "this host does not count"
@@ -92,32 +96,38 @@ fn fetch(client: &Client, args: &FlowsArgs, since_secs: Option<u64>) -> Result<F
 
 /// Prints the flows, and then their changes. It outlasts restarts of the daemon, and reports those and missing hosts on standard error.
 fn follow(client: &Client, args: &FlowsArgs) -> Outcome {
-    let mut asked = since_boot();
+    let mut requested_at = since_boot();
     let first = fetch(client, args, None)?;
-    let (mut follower, mut warned, mut current) = (Follower::default(), Vec::new(), Some(first));
+    let mut follower = Follower::default();
+    let mut warned = Vec::new();
+    let mut current = Some(first);
     loop {
         let warnings = match &current {
             Some(flows) => text::missing_hosts(flows),
             None => vec!["the daemon gives no flows; trying again".to_owned()],
         };
-        for warning in warnings.iter().filter(|it| !warned.contains(*it)) {
+        for warning in warnings.iter().filter(|warning| !warned.contains(*warning)) {
             eprintln!("WARNING: {warning}");
         }
         warned = warnings;
+
         let mut updates = current
             .as_ref()
-            .map(|it| follower.updates(it, [asked, since_boot()]))
+            .map(|flows| follower.updates(flows, [requested_at, since_boot()]))
             .unwrap_or_default();
-        updates.retain(|it| is_selected(it.flow, args));
+        updates.retain(|update| is_selected(update.flow, args));
         if client.json {
             print(&String::from_iter(
-                updates.iter().map(|it| api::json::compact(it) + "\n"),
+                updates
+                    .iter()
+                    .map(|update| api::json::compact(update) + "\n"),
             ))?;
         } else if !updates.is_empty() {
-            print(&(text::table(updates.iter().map(|it| it.flow)) + "\n"))?;
+            print(&(text::table(updates.iter().map(|update| update.flow)) + "\n"))?;
         }
+
         std::thread::sleep(FOLLOW_PERIOD);
-        asked = since_boot();
+        requested_at = since_boot();
         current = fetch(client, args, None).ok();
     }
 }

@@ -1,4 +1,4 @@
-//! `log`: what the daemon has written, all of it or what is about one peer.
+//! `log`: prints the daemon's log, or the lines about one peer.
 
 use std::cell::Cell;
 use std::fs::File;
@@ -20,21 +20,23 @@ use crate::cli::args::LogArgs;
 use crate::client::diagnose;
 use crate::client::{Client, has_socket};
 
-/// Between two looks at a log that is followed.
+/// The polling interval of `--follow`.
 const FOLLOW_PAUSE: Duration = Duration::from_millis(200);
 
-/// Prints the log. It is read from its file, so a daemon that has died or hangs has one too.
+/// Prints the log. It is read from its file, so this also works if the daemon has died or hangs.
 pub(crate) fn log(client: &Client, args: &LogArgs) -> Outcome {
-    let own = run_dir().join(LOG_NAME);
-    let wants_status = has_socket() && (args.peer.is_some() || !own.exists());
+    let default_path = run_dir().join(LOG_NAME);
+    let wants_status = has_socket() && (args.peer.is_some() || !default_path.exists());
     let status = wants_status.then(|| client.get_json::<Status>("/v1/status").ok());
     let status = status.flatten();
-    // Who listens at an address of TCP may be anybody, and name any file.
-    let ours = status
+
+    // Anybody may listen on a TCP address and name any file, so only the daemon on our socket is trusted with the path.
+    let trusted = status
         .as_ref()
         .filter(|_| variables::read(HTTP_ADDR).is_none());
-    let path = ours.and_then(|status| status.log_path.as_ref());
-    let path = path.map_or(own, PathBuf::from);
+    let path = trusted.and_then(|status| status.log_path.as_ref());
+    let path = path.map_or(default_path, PathBuf::from);
+
     let words = args
         .peer
         .as_ref()
@@ -47,34 +49,39 @@ pub(crate) fn log(client: &Client, args: &LogArgs) -> Outcome {
         }
         has_shown.set(true);
         if client.json {
-            print(&format!("{}\n", in_fields(line)))
+            print(&format!("{}\n", to_json(line)))
         } else {
             print(line)
         }
     };
+
     let mut log =
         Log::open(&path).map_err(|error| no_log(client, &path, &error, status.is_some()))?;
     if let Ok(mut older) = Log::open(&path.with_extension("log.1")) {
         older.read(show)?;
     }
     log.read(show)?;
-    if let Some(peer) = args.peer.as_ref().filter(|_| !has_shown.get()) {
+    if let Some(peer) = &args.peer
+        && !has_shown.get()
+    {
         eprintln!("{}: no log line mentions {peer} yet", client.program);
     }
+
     if !args.follow {
         return Ok(());
     }
     loop {
         std::thread::sleep(FOLLOW_PAUSE);
         log.read(show)?;
-        if log.is_put_aside(&path) {
+        if log.is_rotated(&path) {
             log = Log::open(&path).unwrap_or(log);
         }
     }
 }
 
 fn no_log(client: &Client, path: &Path, error: &io::Error, is_running: bool) -> Failure {
-    let (program, path) = (client.program, path.display());
+    let program = client.program;
+    let path = path.display();
     let (cause, hint) = if error.kind() == ErrorKind::PermissionDenied {
         (format!("{path}: permission denied"), hints::RUN_AS_ROOT)
     } else if is_running {
@@ -100,11 +107,12 @@ struct Log {
 
 impl Log {
     fn open(path: &Path) -> io::Result<Self> {
-        let (file, line) = (BufReader::new(File::open(path)?), Vec::new());
+        let file = BufReader::new(File::open(path)?);
+        let line = Vec::new();
         Ok(Self { file, line })
     }
 
-    /// Shows the whole lines that came since the last time.
+    /// Shows the complete lines that were added since the last call.
     fn read(&mut self, show: impl Fn(&str) -> Outcome) -> Outcome {
         loop {
             let read = self.file.read_until(b'\n', &mut self.line);
@@ -116,18 +124,24 @@ impl Log {
         }
     }
 
-    /// Whether the log has begun anew: a launch renames a long one, a supervisor empties it.
-    fn is_put_aside(&mut self, path: &Path) -> bool {
-        let (read, own) = (self.file.stream_position(), self.file.get_ref().metadata());
-        match (read, own, path.metadata()) {
-            (Ok(read), Ok(own), Ok(now)) => now.ino() != own.ino() || now.len() < read,
+    /// Returns whether the log was rotated. A launch renames a long log, and a supervisor truncates it.
+    fn is_rotated(&mut self, path: &Path) -> bool {
+        let position = self.file.stream_position();
+        let opened = self.file.get_ref().metadata();
+        match (position, opened, path.metadata()) {
+            (Ok(position), Ok(opened), Ok(current)) => {
+                current.ino() != opened.ino() || current.len() < position
+            }
             _ => false,
         }
     }
 }
 
-/// What the log may call a peer that the user calls so: its name, its nickname and its addresses.
+/// Returns the words by which the log may refer to the peer that the user has `called`: its name, nickname and addresses.
 fn words_for(called: &str, status: Option<&Status>) -> Vec<String> {
+    // The aliases of a peer are its name, its nickname and perhaps an address, in that order.
+    const NICKNAME: usize = 1;
+
     let mut words = vec![called.to_owned()];
     let peers = status.iter().flat_map(|status| &status.peers);
     let others = status.iter().flat_map(|status| &status.connections);
@@ -135,16 +149,21 @@ fn words_for(called: &str, status: Option<&Status>) -> Vec<String> {
     let connections = others.filter_map(|connection| {
         let (address, _) = connection.address.as_ref()?.rsplit_once(':')?;
         let address = address.trim_matches(['[', ']']);
-        let (name, nickname) = (connection.name.as_ref()?, connection.nickname.as_ref()?);
+        let name = connection.name.as_ref()?;
+        let nickname = connection.nickname.as_ref()?;
         Some(vec![name.as_str(), nickname, address])
     });
+
     for aliases in peers
         .chain(connections)
         .filter(|aliases| aliases.contains(&called))
     {
-        // A nickname may be any word; where the log has one, the name stands beside it.
-        let unique = aliases.iter().enumerate().filter(|(place, _)| *place != 1);
-        if words[0] == aliases[1] {
+        // A nickname may be any word, so it is searched for only in parentheses, as the log prints it after the name.
+        let unique = aliases
+            .iter()
+            .enumerate()
+            .filter(|(index, _)| *index != NICKNAME);
+        if words[0] == aliases[NICKNAME] {
             words[0] = format!("({called})");
         }
         words.extend(unique.map(|(_, alias)| (*alias).to_owned()));
@@ -152,22 +171,23 @@ fn words_for(called: &str, status: Option<&Status>) -> Vec<String> {
     words
 }
 
-/// Whether a line has a word as a whole: `10.0.0.1` is not in `10.0.0.12`.
+/// Returns whether a line contains a word as a whole word: `10.0.0.1` is not in `10.0.0.12`.
 fn mentions(line: &str, word: &str) -> bool {
-    let joins = |letter: char| letter.is_alphanumeric() || matches!(letter, '-' | '_');
-    let is_open = |end: Option<char>, beside: Option<char>| {
-        end.is_some_and(joins) && beside.is_some_and(joins)
+    let is_word_char = |letter: char| letter.is_alphanumeric() || matches!(letter, '-' | '_');
+    let continues = |end: Option<char>, beside: Option<char>| {
+        end.is_some_and(is_word_char) && beside.is_some_and(is_word_char)
     };
     let line = diagnose::message(line).unwrap_or(line);
-    line.match_indices(word).any(|(at, _)| {
-        let (before, behind) = (&line[..at], &line[at + word.len()..]);
-        !is_open(word.chars().next(), before.chars().next_back())
-            && !is_open(word.chars().next_back(), behind.chars().next())
+    line.match_indices(word).any(|(offset, _)| {
+        let before = &line[..offset];
+        let after = &line[offset + word.len()..];
+        !continues(word.chars().next(), before.chars().next_back())
+            && !continues(word.chars().next_back(), after.chars().next())
     })
 }
 
-/// A line as an object. What others wrote to the daemon's standard error has no level and no time.
-fn in_fields(line: &str) -> serde_json::Value {
+/// Converts a line to a JSON object. Other output on the daemon's standard error has no level and no time.
+fn to_json(line: &str) -> serde_json::Value {
     const LEVELS: [&str; 6] = ["fatal", "error", "warn", "info", "debug", "trace"];
     let line = line.trim_end();
     let level = |word: &str| {
@@ -204,7 +224,7 @@ mod tests {
 
     #[test]
     fn a_line_is_taken_apart_into_level_time_and_message() {
-        let fields = in_fields(LINE);
+        let fields = to_json(LINE);
         assert_eq!(fields["level"], "warn");
         assert_eq!(fields["time"], "2026-11-21T22:00:00.123456Z");
         assert_eq!(
@@ -212,7 +232,7 @@ mod tests {
             "->[10.0.0.12:6783|00:00:00:00:00:02(b)]: gone"
         );
         assert_eq!(
-            in_fields("a panic at some line\n")["message"],
+            to_json("a panic at some line\n")["message"],
             "a panic at some line"
         );
     }

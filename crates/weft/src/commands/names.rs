@@ -17,10 +17,11 @@ use crate::client::Client;
 use crate::client::timeout::TIMEOUT;
 use crate::commands::attach::target;
 
-/// Domain of containers where the daemon does not say.
+/// The domain of containers if no daemon runs.
 const DOMAIN: &str = "weave.local.";
-/// When a question that was not answered is asked again.
-const ASK_AGAIN_AFTER: Duration = Duration::from_secs(2);
+/// The delay before an unanswered DNS query is sent again.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+const DNS_PORT: u16 = 53;
 
 pub(crate) fn add(client: &Client, args: NamesArgs) -> Outcome {
     change(client, "/v1/names/add", args)
@@ -33,14 +34,14 @@ pub(crate) fn remove(client: &Client, args: NamesArgs) -> Outcome {
 fn change(client: &Client, path: &str, args: NamesArgs) -> Outcome {
     let mut request = request(args)?;
     request.hostname = client.qualified(request.hostname)?;
-    let answer: Names = client.waiting("Docker").post_json(path, &request)?;
-    for warning in &answer.warnings {
+    let response: Names = client.waiting("Docker").post_json(path, &request)?;
+    for warning in &response.warnings {
         eprintln!("WARNING: {warning}");
     }
-    client.say(&answer, "")
+    client.say(&response, "")
 }
 
-/// Addresses, and perhaps a container; without one there must be both addresses and a name.
+/// Builds a request from the addresses and an optional container. Without a container, both addresses and a name are required.
 fn request(args: NamesArgs) -> Result<NameRequest, UsageError> {
     let is_address = |word: &String| word.parse::<Ipv4Addr>().is_ok();
     let (addresses, mut others): (Vec<String>, Vec<String>) =
@@ -49,6 +50,7 @@ fn request(args: NamesArgs) -> Result<NameRequest, UsageError> {
     if let Some(word) = others.pop() {
         return Err(UsageError::Word(word));
     }
+
     let target = match (target(&args.target), container) {
         (Some(_), Some(word)) => return Err(UsageError::Word(word)),
         (target, container) => target.or_else(|| container.map(Target::Container)),
@@ -68,17 +70,20 @@ fn request(args: NamesArgs) -> Result<NameRequest, UsageError> {
     })
 }
 
-/// What makes a container ask us. Nothing where that would not help it.
+/// Prints the Docker flags that make a container use Weft's DNS server, or nothing if it could not use that.
 pub(crate) fn args(client: &Client) -> Outcome {
-    let (address, domain) = server_for_containers(client)?.unzip();
-    let flags = address.as_ref().zip(domain.as_ref());
-    let flags = flags.map(|(address, domain)| format!("--dns={address} --dns-search={domain}"));
+    let server = server_for_containers(client)?;
+    let flags = server
+        .as_ref()
+        .map(|(address, domain)| format!("--dns={address} --dns-search={domain}"));
+
+    let (address, domain) = server.unzip();
     let address = address.as_ref().filter(|address| !address.is_empty());
     let value = json!({ "address": address, "domain": domain });
     client.say(&value, &flags.unwrap_or_default())
 }
 
-/// The address that containers are to ask, and their domain.
+/// Returns the address of the DNS server for containers, and their domain.
 fn server_for_containers(client: &Client) -> Result<Option<(String, String)>, Failure> {
     let domain = match variables::DNS_DOMAIN.read() {
         Some(domain) => domain,
@@ -88,6 +93,7 @@ fn server_for_containers(client: &Client) -> Result<Option<(String, String)>, Fa
             domain => domain?,
         },
     };
+
     let address = match variables::DNS_ADDRESS.read() {
         Some(address) => address,
         None => {
@@ -97,7 +103,7 @@ fn server_for_containers(client: &Client) -> Result<Option<(String, String)>, Fa
                 }
                 address => address?,
             };
-            // An empty one would keep Docker from running anything.
+            // Docker would refuse to run a container with an empty address.
             if address.is_empty() {
                 let program = client.program;
                 eprintln!(
@@ -105,16 +111,16 @@ fn server_for_containers(client: &Client) -> Result<Option<(String, String)>, Fa
                 );
                 return Ok(None);
             }
-            say_who_asks_where(client);
+            print_reachability_hint(client);
             address
         }
     };
     Ok((!is_unreachable(&address)).then_some((address, domain)))
 }
 
-/// Says on the standard error who cannot ask for names, or has to ask elsewhere.
-pub(crate) fn say_who_asks_where(client: &Client) {
-    // Without names there is nobody to tell.
+/// Prints a hint on standard error if containers or attached namespaces cannot reach the DNS server, or need another address.
+pub(crate) fn print_reachability_hint(client: &Client) {
+    // Without a DNS server there is nothing to report.
     let Ok(server) = client.get_json::<NameServer>("/v1/names/server") else {
         return;
     };
@@ -130,27 +136,29 @@ pub(crate) fn say_who_asks_where(client: &Client) {
     }
 }
 
-/// Whether only this host itself finds anybody there.
+/// Returns whether the address is a loopback address, which containers cannot reach.
 fn is_unreachable(address: &str) -> bool {
     let address = address.parse::<IpAddr>();
     address.is_ok_and(|address| address.is_loopback())
 }
 
-/// Prints the addresses of a name, one a line; nothing if there are none.
+/// Prints the addresses of a name, one per line, or nothing if there are none.
 pub(crate) fn lookup(client: &Client, args: &LookupArgs) -> Outcome {
     let name = Hostname::parse(&args.name);
     let name = name.map_err(|error| Failure::exit(1, error.to_string()))?;
+
     let server = match variables::DNS_ADDRESS.read() {
         Some(address) => address,
         None => client.get("/dns-address-port")?,
     };
-    let with_port = |address: &str| address.parse().ok().map(|ip: IpAddr| (ip, 53).into());
+    let with_port = |address: &str| address.parse().ok().map(|ip: IpAddr| (ip, DNS_PORT).into());
     let server: SocketAddr = server
         .parse()
         .ok()
         .or_else(|| with_port(&server))
         .with_context(|| format!("invalid DNS server address {server:?}"))?;
-    let addresses = match ask(server, &name) {
+
+    let addresses = match query(server, &name) {
         Ok(addresses) => addresses,
         Err(error) if matches!(error.downcast_ref(), Some(LookupError::NoSuchName)) => Vec::new(),
         Err(error) if matches!(error.downcast_ref(), Some(LookupError::Unavailable)) => {
@@ -163,28 +171,33 @@ pub(crate) fn lookup(client: &Client, args: &LookupArgs) -> Outcome {
                 .into());
         }
     };
-    let lines: String = addresses.iter().map(|a| format!("{a}\n")).collect();
+    let lines: String = addresses
+        .iter()
+        .map(|address| format!("{address}\n"))
+        .collect();
     client.say(&json!({ "addresses": addresses }), &lines)
 }
 
-fn ask(server: SocketAddr, name: &Hostname) -> anyhow::Result<Vec<Ipv4Addr>> {
-    let mut number = [0; 2];
-    rustix::rand::getrandom(&mut number, rustix::rand::GetRandomFlags::empty())?;
-    let lookup = Lookup::new(name, u16::from_ne_bytes(number));
-    let own: IpAddr = match server {
+fn query(server: SocketAddr, name: &Hostname) -> anyhow::Result<Vec<Ipv4Addr>> {
+    let mut query_id = [0; 2];
+    rustix::rand::getrandom(&mut query_id, rustix::rand::GetRandomFlags::empty())?;
+    let lookup = Lookup::new(name, u16::from_ne_bytes(query_id));
+
+    let any: IpAddr = match server {
         SocketAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
         SocketAddr::V6(_) => std::net::Ipv6Addr::UNSPECIFIED.into(),
     };
-    let socket = UdpSocket::bind((own, 0))?;
+    let socket = UdpSocket::bind((any, 0))?;
     socket.connect(server)?;
+
     let mut reply = vec![0; usize::from(u16::MAX)];
-    // An answer to the first still counts later: the daemon waits for other resolvers nearly as long as we do.
-    for wait in [ASK_AGAIN_AFTER, TIMEOUT.saturating_sub(ASK_AGAIN_AFTER)] {
+    // A late response to the first query still counts, because the daemon waits for upstream resolvers nearly as long as we do.
+    for wait in [RETRY_DELAY, TIMEOUT.saturating_sub(RETRY_DELAY)] {
         socket.set_read_timeout(Some(wait))?;
         socket.send(lookup.message())?;
         match socket.recv(&mut reply) {
             Ok(bytes) => match lookup.addresses(&reply[..bytes]) {
-                Err(LookupError::Truncated) => return ask_on_stream(server, &lookup),
+                Err(LookupError::Truncated) => return query_over_tcp(server, &lookup),
                 found => return Ok(found?),
             },
             Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -194,11 +207,14 @@ fn ask(server: SocketAddr, name: &Hostname) -> anyhow::Result<Vec<Ipv4Addr>> {
     anyhow::bail!("no answer for {} s", TIMEOUT.as_secs())
 }
 
-fn ask_on_stream(server: SocketAddr, lookup: &Lookup) -> anyhow::Result<Vec<Ipv4Addr>> {
+fn query_over_tcp(server: SocketAddr, lookup: &Lookup) -> anyhow::Result<Vec<Ipv4Addr>> {
     let mut stream = TcpStream::connect_timeout(&server, TIMEOUT)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
+
+    // Over TCP, each message is preceded by its length in two bytes.
     let length = u16::try_from(lookup.message().len())?;
     stream.write_all(&[&length.to_be_bytes(), lookup.message()].concat())?;
+
     let mut length = [0; 2];
     stream.read_exact(&mut length)?;
     let mut reply = vec![0; u16::from_be_bytes(length).into()];

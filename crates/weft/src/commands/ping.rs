@@ -1,4 +1,4 @@
-//! `ping`: the daemon measures, this tells.
+//! `ping`: the daemon measures, and this module prints the result.
 
 use api::ping::{Ping, PingRequest};
 
@@ -6,7 +6,7 @@ use crate::base::error::{Failure, Outcome};
 use crate::cli::args::PingArgs;
 use crate::client::Client;
 
-/// Prints what was measured, also of a way that ends too soon.
+/// Prints the measurements, even if the path ends before the target.
 pub(crate) fn ping(client: &Client, args: PingArgs) -> Outcome {
     let request = PingRequest {
         // As `ps` prints it, an address has a prefix length.

@@ -12,18 +12,20 @@ use crate::client::Client;
 /// The width of the table of containers or pods, without `--wide`.
 const WIDTH: usize = 120;
 
-/// Fails unless the daemon enforces the rules of containers. One of an earlier release would ignore them in a request.
+/// Fails unless the daemon enforces the rules of containers. A daemon of an earlier release would ignore them in a request.
 pub(super) fn require_enforcement(client: &Client) -> Outcome {
     // No container has this address, so the answer is short.
-    let answer = client.exchange(
+    let response = client.exchange(
         "GET",
         &format!("{STATUS_ROUTE}?address=0.0.0.0"),
         None,
         None,
     )?;
-    if answer.status == 403 {
-        client.served(answer)?;
-    } else if serde_json::from_str::<Status>(&answer.body).is_ok_and(|it| it.containers.is_some()) {
+    if response.status == 403 {
+        client.served(response)?;
+    } else if serde_json::from_str::<Status>(&response.body)
+        .is_ok_and(|status| status.containers.is_some())
+    {
         return Ok(());
     }
     Err(
@@ -32,14 +34,14 @@ pub(super) fn require_enforcement(client: &Client) -> Outcome {
     )
 }
 
-/// Returns a warning if the container with these addresses has an interface that leads past its rules.
+/// Returns a warning if the container with these addresses has an interface that bypasses its rules.
 pub(super) fn bypass_warning(client: &Client, cidrs: &[String]) -> Option<String> {
     let address = cidrs.first()?.split('/').next()?;
     let containers = get::<Status>(client, &format!("{STATUS_ROUTE}?address={address}"))
         .ok()?
         .containers?;
     let mut all = containers.iter();
-    let container = all.find(|it| it.addresses.iter().any(|it| it == address))?;
+    let container = all.find(|container| container.addresses.iter().any(|own| own == address))?;
     let other = container.bypasses.first()?;
     Some(format!(
         "the rules do not apply to the container's other interface {other}, so it is not isolated"
@@ -75,9 +77,9 @@ pub(crate) fn explain(client: &Client, args: &PolicyArgs) -> Outcome {
 }
 
 fn get<T: DeserializeOwned>(client: &Client, path: &str) -> Result<T, Failure> {
-    let answer = client.exchange("GET", path, None, None)?;
-    if answer.status == 404 {
+    let response = client.exchange("GET", path, None, None)?;
+    if response.status == 404 {
         return Err(anyhow!("the daemon is Weave Net, or a Weft without network policy").into());
     }
-    Ok(serde_json::from_str(&client.served(answer)?).context("reading the daemon's answer")?)
+    Ok(serde_json::from_str(&client.served(response)?).context("reading the daemon's answer")?)
 }

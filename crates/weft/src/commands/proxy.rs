@@ -31,12 +31,14 @@ pub(crate) fn env(client: &Client, args: &EnvArgs) -> Outcome {
             )),
         };
     }
+
     let Some(address) = address(client)? else {
         if client.program == CalledAs::Weft {
             crate::base::hints::warn([PROXY_IS_OFF.to_owned()]);
         }
         return client.say(&json!({ "docker_host": null }), "");
     };
+
     let before = if host == address {
         String::new()
     } else {
@@ -81,6 +83,7 @@ fn address(client: &Client) -> Result<Option<String>, Failure> {
         Err(Failure::Absent { .. }) if is_weave => return Ok(None),
         addresses => addresses?,
     };
+
     let named = variables::PROXY_HOST
         .read()
         .filter(|_| is_weave)
@@ -92,7 +95,7 @@ fn address(client: &Client) -> Result<Option<String>, Failure> {
         .map(|first| reachable(first, &host)))
 }
 
-/// All addresses of a host are reached by the one that it is called by.
+/// Replaces a wildcard listen address with the host in the client's Docker address, or else with the loopback address.
 fn reachable(address: &str, host: &str) -> String {
     let Some(port) = address.strip_prefix("tcp://0.0.0.0:") else {
         return address.to_owned();

@@ -17,9 +17,9 @@ use crate::client::{ADDRESSES, Client};
 use crate::commands::names;
 use crate::weave_net;
 
-/// What a daemon answers that is about to end; nothing is worth waiting for then.
+/// The response of a daemon that is about to exit. There is no point in waiting then.
 const STOPPING: &str = "the daemon is stopping";
-/// The daemon's word for a peer that nobody knows.
+/// The daemon's refusal code for an unknown peer.
 const UNKNOWN_PEER: &str = "unknown-peer";
 
 pub(crate) fn connect(client: &Client, args: &ConnectArgs) -> Outcome {
@@ -30,32 +30,32 @@ pub(crate) fn connect(client: &Client, args: &ConnectArgs) -> Outcome {
     if args.replace {
         fields.push(("replace", "true"));
     }
-    let said = client
+    let body = client
         .waiting("the resolver")
         .post_form("/connect", &fields)?;
-    say_targets(client, &said)
+    print_targets(client, &body)
 }
 
 pub(crate) fn forget(client: &Client, args: &PeersArgs) -> Outcome {
-    let said = client.post_form("/forget", &peer_fields(&args.peers))?;
-    say_not_locked_out(client, "forget");
-    say_targets(client, &said)
+    let body = client.post_form("/forget", &peer_fields(&args.peers))?;
+    note_not_locked_out(client, "forget");
+    print_targets(client, &body)
 }
 
-/// Weave Net's commands print nothing here, so neither do those of `weave`.
-fn say_not_locked_out(client: &Client, command: &str) {
+/// Notes that a command does not lock the host out. Weave Net prints nothing here, so neither does `weave`.
+fn note_not_locked_out(client: &Client, command: &str) {
     if client.program == CalledAs::Weft && !client.json {
         eprintln!("note: '{command}' does not lock a host out; 'weft expel' does");
     }
 }
 
-/// Prints what the daemon `said` to a change of the peers; in JSON with the peers as they are now.
-fn say_targets(client: &Client, said: &str) -> Outcome {
+/// Prints the daemon's response to a change of the peers. The JSON output also has the current peers.
+fn print_targets(client: &Client, body: &str) -> Outcome {
     if !client.json {
-        return print(said);
+        return print(body);
     }
     let targets = client.get("/status/targets")?;
-    let [targets, warnings] = [&targets, said].map(|text| text.lines().collect::<Vec<_>>());
+    let [targets, warnings] = [&targets, body].map(|text| text.lines().collect::<Vec<_>>());
     print_json(&json!({ "targets": targets, "warnings": warnings }))
 }
 
@@ -63,55 +63,63 @@ fn peer_fields(peers: &[String]) -> Vec<(&str, &str)> {
     peers.iter().map(|peer| ("peer", peer.as_str())).collect()
 }
 
-/// Waits until there is a ring, and tells on the standard error what it waits for.
+/// Waits until there is a ring, and prints on standard error what it is waiting for.
 pub(crate) fn prime(client: &Client) -> Outcome {
-    let mut told = String::new();
+    let mut last_reason = String::new();
     loop {
         // The daemon answers within five seconds.
-        let answer = client
+        let response = client
             .waiting(ADDRESSES)
             .exchange("GET", "/ring", None, None)?;
-        match answer.status {
+        match response.status {
             200..=299 => return client.say(&json!({ "primed": true }), ""),
             404 => return Err(client.not_found()),
-            503 if answer.body.contains(STOPPING) => return Err(Failure::exit(1, answer.body)),
+            503 if response.body.contains(STOPPING) => return Err(Failure::exit(1, response.body)),
             503 => {
-                let reason = answer.body.trim_end();
-                if reason != told {
+                let reason = response.body.trim_end();
+                if reason != last_reason {
                     eprintln!("waiting: {reason}");
-                    reason.clone_into(&mut told);
+                    reason.clone_into(&mut last_reason);
                 }
             }
-            _ => return Err(Failure::exit(1, answer.body)),
+            _ => return Err(Failure::exit(1, response.body)),
         }
     }
 }
 
-/// Takes over the ranges of peers that are gone, one after the other; fails if one failed.
+/// Takes over the ranges of peers that are gone, one after the other. Fails if any takeover fails.
 pub(crate) fn rmpeer(client: &Client, args: &RmpeerArgs) -> Outcome {
-    let (mut taken, mut errors, mut code) = (Vec::new(), Vec::new(), 1);
+    let mut taken = Vec::new();
+    let mut errors = Vec::new();
+    let mut code = 1;
     for peer in &args.peers {
         match take_over(client, peer, args.force) {
-            Ok(said) if client.json => {
-                let count = said.split(' ').next().and_then(|n| n.parse::<u64>().ok());
+            Ok(body) if client.json => {
+                let count = body
+                    .split(' ')
+                    .next()
+                    .and_then(|word| word.parse::<u64>().ok());
                 taken.push(json!({ "target": peer, "address_count": count }));
             }
-            Ok(said) => print(&said)?,
+            Ok(body) => print(&body)?,
             Err(failure) => {
                 errors.push(failure.to_string().trim_end().to_owned());
-                // Nobody else will answer either.
-                if let Failure::Exit { code: its, .. } | Failure::Absent { code: its, .. } = failure
-                    && its == client.codes.unreachable
+                // If the daemon is unreachable, the remaining requests would fail too.
+                if let Failure::Exit { code: status, .. } | Failure::Absent { code: status, .. } =
+                    failure
+                    && status == client.codes.unreachable
                 {
-                    code = its;
+                    code = status;
                     break;
                 }
             }
         }
     }
+
     if args.force && errors.len() < args.peers.len() {
-        say_not_locked_out(client, "rmpeer --force");
+        note_not_locked_out(client, "rmpeer --force");
     }
+
     let done = json!({ "taken": taken });
     if errors.is_empty() {
         return client.say(&done, "");
@@ -124,13 +132,13 @@ fn take_over(client: &Client, peer: &str, force: bool) -> Result<String, Failure
     let force = if force { "?force=true" } else { "" };
     let path = format!("/peer/{}{force}", api::client::encode_segment(peer));
     let client = client.waiting("the other peers to agree");
-    let answer = client.exchange("DELETE", &path, None, None)?;
-    // Its text is Weave Net's, which takes that for a success.
-    if answer.refusal.as_deref() == Some(UNKNOWN_PEER) {
+    let response = client.exchange("DELETE", &path, None, None)?;
+    // The body is that of Weave Net, which treats an unknown peer as a success.
+    if response.refusal.as_deref() == Some(UNKNOWN_PEER) {
         let message = format!("no peer named {peer} owns addresses");
         return Err(Failure::exit(1, message));
     }
-    client.served(answer)
+    client.served(response)
 }
 
 pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
@@ -146,6 +154,7 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
     if client.json {
         return status_json(client, args.section);
     }
+
     let wants_table = args.wide || is_terminal() && client.program == CalledAs::Weft;
     let table = args
         .section
@@ -154,8 +163,9 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
     let text = table
         .unwrap_or_else(|| client.get(path))
         .map_err(|failure| with_trouble(client, failure))?;
+
     if args.section == Some(Section::Dns) {
-        names::say_who_asks_where(client);
+        names::print_reachability_hint(client);
     }
     match args.section {
         None => {
@@ -194,13 +204,14 @@ fn table(client: &Client, section: Section, is_wide: bool) -> Result<Option<Stri
         }
         Section::Targets | Section::Peers | Section::Policy => return Ok(None),
     };
-    let answer = client.exchange("GET", "/v1/status", None, None)?;
-    Ok(serde_json::from_str(&answer.body)
+    let response = client.exchange("GET", "/v1/status", None, None)?;
+    Ok(serde_json::from_str(&response.body)
         .ok()
         .and_then(|status| format(&status, is_wide)))
 }
 
-/// A daemon does not live on that cannot write its state, so it cannot say so itself.
+/// Adds the health condition of the state directory to a failure. A daemon that cannot write its state exits, so it cannot
+/// report that itself.
 fn with_trouble(client: &Client, failure: Failure) -> Failure {
     let Some(condition) = daemon::status::conditions::of_state(&state_dir()) else {
         return with_first_step(client, failure);
@@ -214,7 +225,7 @@ fn with_trouble(client: &Client, failure: Failure) -> Failure {
     }
 }
 
-/// Tells a person at a terminal how to set up a host that never was.
+/// Tells a person at a terminal how to set up a host that has never been set up.
 fn with_first_step(client: &Client, failure: Failure) -> Failure {
     let is_set_up = settings_file().exists() || has_state(&state_dir());
     let is_newcomer = client.program == CalledAs::Weft && is_terminal() && !is_set_up;
@@ -251,18 +262,19 @@ pub(crate) fn report(client: &Client, args: &ReportArgs) -> Outcome {
         let json = client.call("GET", "/report", Some("application/json"), None)?;
         return print(&format!("{json}\n"));
     };
+
     let query = api::client::encode_form([("format", template.as_str())]);
     let mut text = client
         .waiting("the template")
         .get(&format!("/report?{query}"))?;
-    // Programs get what the template says, byte for byte; a prompt begins a line.
+    // Programs get the template's output byte for byte. On a terminal, the next prompt should start a new line.
     if is_terminal() && !client.json && !text.ends_with('\n') {
         text.push('\n');
     }
     client.say_text(&text)
 }
 
-/// The version of the daemon, or of this program when none runs. As JSON: both, and this program's commit.
+/// Prints the version of the daemon, or of this program if none runs. The JSON output has both, and this program's commit.
 pub(crate) fn version(client: &Client) -> Outcome {
     let program = client.program;
     let own = env!("CARGO_PKG_VERSION");
@@ -272,12 +284,14 @@ pub(crate) fn version(client: &Client) -> Outcome {
     {
         eprintln!("{message}");
     }
+
     let running = running.ok().flatten();
     if client.json {
         let commit = Some(env!("BUILT_FROM_COMMIT")).filter(|commit| !commit.is_empty());
         let value = json!({ "program": own, "daemon": running, "commit": commit });
         return print_json(&value);
     }
+
     let daemon = running.as_deref().unwrap_or(own);
     print(&match program {
         // Installers read both lines.

@@ -14,7 +14,7 @@ use crate::cli::args::WgArgs;
 use crate::client::Client;
 use crate::config::queues;
 
-/// What the process that serves the interface says when it can be configured.
+/// The line that the background process prints when the interface can be configured.
 const READY: &str = "ready";
 
 pub(crate) fn wg(client: &Client, args: &WgArgs) -> Outcome {
@@ -24,9 +24,11 @@ pub(crate) fn wg(client: &Client, args: &WgArgs) -> Outcome {
         start(&args.interface)?;
         return client.say(&serde_json::json!({ "interface": args.interface }), "");
     }
-    let is_talkative = variables::DEBUG.read().is_some();
-    let filter = if is_talkative { "debug" } else { "info" };
+
+    let is_debug = variables::DEBUG.read().is_some();
+    let filter = if is_debug { "debug" } else { "info" };
     daemon::base::log::init(filter).map_err(anyhow::Error::from)?;
+
     let ready = || {
         if args.announce
             && let Err(error) = announce()
@@ -42,20 +44,21 @@ pub(crate) fn wg(client: &Client, args: &WgArgs) -> Outcome {
 fn start(interface: &str) -> Outcome {
     let mut command = Command::new(std::env::current_exe().context("locating the weft binary")?);
     command
-        // By the name `weft-wg` the verb would be there twice.
+        // The name `weft-wg` implies the verb, which would then be given twice.
         .arg0(CalledAs::Weft.name())
         .args(["wg", "--announce", "--", interface])
         .stdin(Stdio::null())
         .stdout(Stdio::piped());
     let mut child = command.spawn().context("starting it in the background")?;
+
     let output = child.stdout.take().context("it has no output")?;
-    let mut word = String::new();
-    let read = BufReader::new(output).read_line(&mut word);
+    let mut line = String::new();
+    let read = BufReader::new(output).read_line(&mut line);
     read.context("waiting for it")?;
-    if word.trim() == READY {
+    if line.trim() == READY {
         return Ok(());
     }
-    // It has said why.
+    // The child has printed the reason.
     let _ = child.wait();
     Err(Failure::exit(1, ""))
 }

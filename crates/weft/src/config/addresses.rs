@@ -1,5 +1,5 @@
-//! Flags of address allocation, to its configuration (docs/protocol/ipam.md 1 and 4), and what the routes of
-//! this host say about the range.
+//! Converts the IPAM flags to their configuration (docs/protocol/ipam.md 1 and 4), and checks the range against the routes of
+//! this host.
 
 use std::time::Duration;
 
@@ -14,25 +14,26 @@ use crate::base::error::Failure;
 use crate::cli::args::DaemonArgs;
 use crate::cli::args::daemon::{AddressFlags, DEFAULT_RANGE};
 
-/// Shortest absence after which ranges may be taken over: a reboot must not count.
+/// The shortest absence after which a peer's ranges may be taken over. A reboot must not count as one.
 const RECLAIM_MIN: Duration = Duration::from_secs(10);
 
-/// The configuration of address allocation; `None` when it is off.
+/// Returns the IPAM configuration, or `None` if IPAM is off.
 pub(crate) fn options(flags: &AddressFlags) -> Result<Option<IpamOptions>, Failure> {
     let fatal = |message: String| Failure::exit(1, message);
     let default_subnet = unless_empty(&flags.ipalloc_default_subnet);
     let init = unless_empty(&flags.ipalloc_init);
     let range = flags.ipalloc_range.as_deref().unwrap_or(DEFAULT_RANGE);
     if range.is_empty() {
-        let orphans = [
+        let dependent_flags = [
             (init, "--ipalloc-init"),
             (default_subnet, "--ipalloc-default-subnet"),
         ];
-        if let Some((_, flag)) = orphans.iter().find(|(value, _)| value.is_some()) {
+        if let Some((_, flag)) = dependent_flags.iter().find(|(value, _)| value.is_some()) {
             return Err(fatal(format!("{flag} specified without --ipalloc-range.")));
         }
         return Ok(None);
     }
+
     let subnet = |text: &str| {
         if text.parse::<std::net::Ipv4Addr>().is_ok() {
             // Weave Net's message comes first.
@@ -52,14 +53,17 @@ pub(crate) fn options(flags: &AddressFlags) -> Result<Option<IpamOptions>, Failu
              does not overlap with allocation range {universe}"
         )));
     }
+
     let init = init_mode(init.unwrap_or("consensus"))
         .map_err(|error| fatal(format!("Unable to parse --ipalloc-init: {error}")))?;
+
     let reclaim_after = flags.reclaim_after.as_deref();
     let reclaim_after = reclaim_after
         .filter(|text| !matches!(*text, "" | "0" | "never"))
         .map(|text| super::duration_of(text, RECLAIM_MIN))
         .transpose()
         .map_err(|error| fatal(format!("invalid --reclaim-after: {error}")))?;
+
     Ok(Some(IpamOptions {
         universe,
         default_subnet,
@@ -124,8 +128,8 @@ fn seeds(names: &str) -> Result<Vec<PeerName>, String> {
     Ok(seeds)
 }
 
-/// Looks for routes of this host that lead to addresses of the range. One that nobody chose is
-/// refused, with a range that is free; one the user chose gets a warning, which is returned.
+/// Looks for routes of this host that overlap the range. For the default range that is an error, which suggests a free range.
+/// For a range that the user chose, this returns a warning.
 pub(crate) fn check_routes(
     flags: &AddressFlags,
     options: &IpamOptions,
@@ -137,6 +141,7 @@ pub(crate) fn check_routes(
     let Some(first) = routes.first() else {
         return Ok(None);
     };
+
     let more = match routes.len() - 1 {
         0 => String::new(),
         more => format!(" (and {more} more)"),
@@ -147,6 +152,7 @@ pub(crate) fn check_routes(
              {first}{more}.\nContainers may be unable to reach hosts on that route."
         )));
     }
+
     let free = overlap::free_range(universe.prefix_len(), bridge)
         .ok()
         .flatten();

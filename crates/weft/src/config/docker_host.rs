@@ -42,11 +42,13 @@ impl ClientArgs {
     }
 
     fn parse(text: &str) -> Self {
-        let (mut args, mut words) = (Self::default(), text.split_whitespace());
+        let mut args = Self::default();
+        let mut words = text.split_whitespace();
         while let Some(word) = words.next() {
-            let (flag, value) = word
-                .split_once('=')
-                .map_or((word, None), |(flag, value)| (flag, Some(value)));
+            let (flag, value) = match word.split_once('=') {
+                Some((flag, value)) => (flag, Some(value)),
+                None => (word, None),
+            };
             match flag {
                 "-H" | "--host" => args.host = value.or_else(|| words.next()).map(with_scheme),
                 "--tls" => {
@@ -86,6 +88,8 @@ pub(crate) fn settle(program: CalledAs, verb: &str, args: &DaemonArgs, given: &G
     let Ok(Config { proxy, .. }) = Options::new(args, given).config_without_password() else {
         return Ok(());
     };
+
+    // If the client's address leads to a proxy, use the address that `env` has replaced.
     let listen = proxy.as_ref().map_or(&[][..], |proxy| &proxy.listen);
     let is_weave_launch = program == CalledAs::Weave && verb == "launch";
     let usual = [
@@ -93,23 +97,27 @@ pub(crate) fn settle(program: CalledAs, verb: &str, args: &DaemonArgs, given: &G
         format!("0.0.0.0:{PROXY_PORT}"),
     ];
     let may_be_weave_port = is_weave_launch || std::env::var_os(HOST_BEFORE).is_some();
-    let is_proxy = |host: &str| {
-        leads_to(host, listen) || leads_to(host, &usual[..=usize::from(may_be_weave_port)])
+    let usual = if may_be_weave_port {
+        &usual[..]
+    } else {
+        &usual[..1]
     };
+    let is_proxy = |host: &str| leads_to(host, listen) || leads_to(host, usual);
     let host = match of_client() {
         Some(host) if is_proxy(&host) => variables::read(HOST_BEFORE)
             .as_deref()
             .map(with_scheme)
-            .filter(|it| !is_proxy(it)),
+            .filter(|host| !is_proxy(host)),
         host => host,
     };
-    let mut again = Command::new(std::env::current_exe().context("locating the weft binary")?);
-    again
+
+    let mut command = Command::new(std::env::current_exe().context("locating the weft binary")?);
+    command
         .arg0(std::env::args_os().next().unwrap_or_default())
         .arg(verb);
     let mut flags = Vec::new();
     if host != variables::read(HOST) {
-        again.env(HOST, host.unwrap_or_default());
+        command.env(HOST, host.unwrap_or_default());
     } else if leads_to(&args.host.docker_api, listen) {
         let engine = &args.host.docker_api;
         return Err(anyhow!("{engine} is the address of Weft's own Docker proxy: set --docker-api to the address of Docker Engine").into());
@@ -117,12 +125,13 @@ pub(crate) fn settle(program: CalledAs, verb: &str, args: &DaemonArgs, given: &G
         flags = tcp_proxy_flags(&host.unwrap_or_default(), args, given);
     }
     if is_weave_launch && std::env::var_os(KEEP_ENTRYPOINT.name).is_none() {
-        again.env(KEEP_ENTRYPOINT.name, "1");
+        command.env(KEEP_ENTRYPOINT.name, "1");
     }
-    if flags.is_empty() && again.get_envs().len() == 0 {
+
+    if flags.is_empty() && command.get_envs().len() == 0 {
         return Ok(());
     }
-    let error = again
+    let error = command
         .args(flags)
         .args(given.without(&[], &args.peers))
         .exec();
@@ -137,12 +146,14 @@ fn tcp_proxy_flags(host: &str, args: &DaemonArgs, given: &Given) -> Vec<String> 
     let Some(engine) = host.strip_prefix("tcp://").and_then(local_address) else {
         return Vec::new();
     };
+
     let listen = format!("-H=tcp://{}", SocketAddr::new(engine.ip(), PROXY_PORT));
     let tls = &args.proxy.tls;
     let mut flags = vec![listen];
     if args.host.docker_api == host && tls_variable().is_none() {
         return flags;
     }
+
     if !tls.tlsverify {
         // The files are named, so that the port keeps verifying clients if the Engine restarts without TLS.
         let Some([certificate, key, authority]) = local_engine_tls()
@@ -154,6 +165,7 @@ fn tcp_proxy_flags(host: &str, args: &DaemonArgs, given: &Given) -> Vec<String> 
         flags.push("--tlsverify".to_owned());
         flags.extend(files.map(|(flag, file)| format!("--tls{flag}={}", file.display())));
     }
+
     if !given.has("docker-api") {
         // The daemon itself speaks no TLS to the Engine.
         flags.push(format!("--docker-api={DEFAULT_DOCKER_ADDRESS}"));
@@ -170,14 +182,14 @@ fn tls_variable() -> Option<&'static str> {
 /// Refuses an Engine that the daemon cannot use, and warns of client flags without effect.
 pub(crate) fn check(program: CalledAs, engine: &str) -> Outcome {
     let client = ClientArgs::read();
-    let other =
+    let alternatives =
         "use --docker-api=unix:///var/run/docker.sock, or --docker-api= to run without Docker";
     let tcp = engine.strip_prefix("tcp://");
     if let Some(variable) = tls_variable().filter(|_| tcp.is_some()) {
         return Err(Failure::exit(
             1,
             format!(
-                "Docker Engine at {engine} uses TLS ({variable} is set), which Weft does not support: {other}, \
+                "Docker Engine at {engine} uses TLS ({variable} is set), which Weft does not support: {alternatives}, \
              or unset {variable} if that address accepts plain TCP"
             ),
         ));
@@ -185,9 +197,10 @@ pub(crate) fn check(program: CalledAs, engine: &str) -> Outcome {
     if engine.starts_with("ssh://") || tcp.is_some_and(|address| local_address(address).is_none()) {
         return Err(anyhow!(
             "Docker Engine at {engine} is not on this host, and Weft can attach only local containers: \
-             run '{program} launch' on that machine, or unset {HOST}, or {other}"
+             run '{program} launch' on that machine, or unset {HOST}, or {alternatives}"
         ).into());
     }
+
     crate::base::hints::warn(
         client
             .ignored
@@ -205,11 +218,12 @@ fn leads_to(address: &str, listen: &[String]) -> bool {
         ));
         return listen.iter().any(|own| resolved(Path::new(own)) == path);
     };
-    let mut ports = listen
+
+    let mut listeners = listen
         .iter()
         .filter(|own| !own.starts_with('/'))
         .flat_map(|own| resolve(own));
-    ports.any(|own| {
+    listeners.any(|own| {
         local_address(address).is_some_and(|target| {
             target == own || own.ip().is_unspecified() && own.port() == target.port()
         })

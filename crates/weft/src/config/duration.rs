@@ -12,11 +12,12 @@ const UNITS: [(&str, Duration); 5] = [
 
 /// Adds up one or more whole numbers, each followed by its unit.
 pub(super) fn parse(text: &str) -> Option<Duration> {
-    let (mut rest, mut sum) = (text, Duration::ZERO);
+    let mut rest = text;
+    let mut sum = Duration::ZERO;
     loop {
         let (digits, tail) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-        let (unit, time) = UNITS.iter().find(|(unit, _)| tail.starts_with(unit))?;
-        sum = sum.checked_add(time.checked_mul(digits.parse().ok()?)?)?;
+        let (unit, unit_length) = UNITS.iter().find(|(unit, _)| tail.starts_with(unit))?;
+        sum = sum.checked_add(unit_length.checked_mul(digits.parse().ok()?)?)?;
         rest = &tail[unit.len()..];
         if rest.is_empty() {
             return Some(sum);

@@ -1,4 +1,4 @@
-//! Flags of the name service, to its configuration (docs/protocol/dns.md 1).
+//! Converts the flags of the DNS server to its configuration (docs/protocol/dns.md 1).
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
@@ -10,15 +10,15 @@ use names::Hostname;
 use crate::base::error::Failure;
 use crate::cli::args::daemon::NameFlags;
 
-/// Longest time answers may be remembered, seconds: so long a client may go on using the address of a
-/// container that is dead.
+/// The largest TTL, in seconds. A client may keep using the address of a dead container for this long.
 const TTL_SECS_MAX: u32 = 30;
 
-/// The configuration of the name service; `None` when it is off.
+/// Returns the configuration of the DNS server, or `None` if it is off.
 pub(crate) fn options(flags: &NameFlags, host_root: &str) -> Result<Option<DnsOptions>, Failure> {
     if flags.no_dns {
         return Ok(None);
     }
+
     let fatal = |message: String| Failure::exit(1, message);
     let domain = Hostname::parse(&flags.dns_domain);
     let domain = domain.map_err(|error| fatal(format!("invalid --dns-domain: {error}")))?;
@@ -35,6 +35,7 @@ pub(crate) fn options(flags: &NameFlags, host_root: &str) -> Result<Option<DnsOp
         Some(path) if !path.is_empty() => PathBuf::from(path),
         _ => PathBuf::from(host_root).join("etc/resolv.conf"),
     };
+
     Ok(Some(DnsOptions {
         domain,
         listen: listen.transpose()?,
@@ -47,7 +48,7 @@ pub(crate) fn options(flags: &NameFlags, host_root: &str) -> Result<Option<DnsOp
     }))
 }
 
-/// What the user should know of flags that are accepted.
+/// Returns a warning if the TTL is reduced.
 pub(crate) fn warning(flags: &NameFlags) -> Option<String> {
     let ttl = flags.dns_ttl;
     (ttl > TTL_SECS_MAX && !flags.no_dns).then(|| {
@@ -58,11 +59,14 @@ pub(crate) fn warning(flags: &NameFlags) -> Option<String> {
     })
 }
 
-/// `host:port`; without a host all addresses.
+/// Parses `host:port`. Without a host, it stands for all addresses.
 fn address(text: &str) -> Result<SocketAddr, Failure> {
-    let all = text.strip_prefix(':').and_then(|port| port.parse().ok());
-    let all = all.map(|port: u16| (Ipv4Addr::UNSPECIFIED, port).into());
-    all.or_else(|| text.parse().ok()).ok_or_else(|| {
+    if let Some(port) = text.strip_prefix(':')
+        && let Ok(port) = port.parse::<u16>()
+    {
+        return Ok((Ipv4Addr::UNSPECIFIED, port).into());
+    }
+    text.parse().map_err(|_| {
         let message = format!(
             "Unable to start dns server: invalid DNS listen address {text:?}: \
              give an IP address and a port, such as 172.17.0.1:53"
@@ -71,7 +75,7 @@ fn address(text: &str) -> Result<SocketAddr, Failure> {
     })
 }
 
-/// Zero is no timeout that makes sense.
+/// Parses a timeout, which must not be zero.
 fn duration(text: &str) -> Option<Duration> {
     super::duration::parse(text).filter(|timeout| !timeout.is_zero())
 }

@@ -27,7 +27,8 @@ const LINE_END: &str = "\r\n";
 
 /// Takes the value of a flag or variable. An empty one is no passphrase.
 pub(crate) fn from_text(text: String) -> anyhow::Result<Option<Password>> {
-    let (size, password) = (text.len(), Password::new(text));
+    let size = text.len();
+    let password = Password::new(text);
     let limit = FILE_BYTES_MAX - LINE_END.len();
     ensure!(
         size <= limit,
@@ -96,20 +97,26 @@ pub(crate) fn lasting_path(path: &str) -> Option<String> {
 
 /// Returns whether an absolute path names a regular file, and the same one in every process.
 fn is_common_file(path: &Path) -> bool {
-    let is_own = ["/dev/stdin", "/dev/fd", "/proc"]
+    let is_per_process = ["/dev/stdin", "/dev/fd", "/proc"]
         .iter()
-        .any(|it| path.starts_with(it));
-    path.is_file() && !is_own
+        .any(|prefix| path.starts_with(prefix));
+    path.is_file() && !is_per_process
 }
 
 /// Returns whether another user owns this entry of a directory that anybody can write to, such as `/tmp`.
 fn is_planted(path: &Path) -> bool {
-    let is_shared = |directory: &Path| directory.metadata().is_ok_and(|it| it.mode() & 0o002 != 0);
+    const WORLD_WRITABLE: u32 = 0o002;
+
+    let is_shared = |directory: &Path| {
+        directory
+            .metadata()
+            .is_ok_and(|metadata| metadata.mode() & WORLD_WRITABLE != 0)
+    };
     let owners = [0, rustix::process::geteuid().as_raw()];
     path.parent().is_some_and(is_shared)
         && !path
             .symlink_metadata()
-            .is_ok_and(|it| owners.contains(&it.uid()))
+            .is_ok_and(|metadata| owners.contains(&metadata.uid()))
 }
 
 /// Reads the passphrase of a launched daemon, from its `file` if the launch named one.
@@ -128,6 +135,7 @@ pub(super) fn read_launched(file: Option<&str>) -> Result<Option<Password>, Fail
         }
         return Ok(piped);
     }
+
     let found = read_file(file)?;
     if !are_same(found.as_ref(), piped.as_ref()) {
         std::fs::write(changed_mark(), "").context("recording that the passphrase has changed")?;
@@ -150,7 +158,9 @@ pub(super) fn source(flag: Option<&str>) -> Source {
         Some(path) => std::path::absolute(path)
             .ok()
             .filter(|path| is_common_file(path))
-            .map_or(Source::Fixed, |it| Source::File(it.display().to_string())),
+            .map_or(Source::Fixed, |path| {
+                Source::File(path.display().to_string())
+            }),
     }
 }
 
@@ -168,7 +178,7 @@ pub(crate) fn read_secondary(
     path: Option<&str>,
     primary: Option<&Password>,
 ) -> anyhow::Result<Option<Password>> {
-    Ok(read_secondary_file(path, primary)?.filter(|it| !are_same(Some(it), primary)))
+    Ok(read_secondary_file(path, primary)?.filter(|secondary| !are_same(Some(secondary), primary)))
 }
 
 /// Reads the file of the secondary passphrase, which may also have the primary.
@@ -179,6 +189,7 @@ pub(super) fn read_secondary_file(
     let Some(path) = path.filter(|path| !path.is_empty()) else {
         return Ok(None);
     };
+
     // The kubelet leaves a dangling link for a moment when a Secret loses a key.
     let is_gone = std::fs::metadata(path).is_err_and(|error| error.kind() == ErrorKind::NotFound);
     if is_gone && path != "-" {

@@ -1,4 +1,4 @@
-//! Flags of Docker's network and address drivers, to their configuration (docs/protocol/docker.md D1).
+//! Converts the flags of the Docker network and IPAM drivers to their configuration (docs/protocol/docker.md D1).
 
 use std::path::{Path, PathBuf};
 
@@ -8,13 +8,13 @@ use crate::base::error::Failure;
 use crate::base::variables::run_dir;
 use crate::cli::args::daemon::PluginFlags;
 
-/// Where engines look for plugins.
+/// Where Docker Engine looks for plugins.
 const DIRECTORY: &str = "/run/docker/plugins";
-/// Their names, and so those of the drivers.
+/// The names of the sockets, which determine the names of the drivers.
 const MESH_SOCKET: &str = "weavemesh.sock";
 const SOCKET: &str = "weave.sock";
 
-/// The configuration of the drivers. A daemon that does not use the usual directories is one of several: it has
+/// Returns the configuration of the drivers. A daemon that does not use the usual directories is one of several, so it has
 /// only the sockets that are asked for.
 pub(crate) fn options(flags: &PluginFlags, run_dir: &Path) -> Result<PluginOptions, Failure> {
     let is_usual = run_dir == Path::new(DEFAULT_RUN_DIR);
@@ -27,8 +27,9 @@ pub(crate) fn options(flags: &PluginFlags, run_dir: &Path) -> Result<PluginOptio
             Err(Failure::exit(1, message))
         }
     };
+
     Ok(PluginOptions {
-        // Addresses are given out by the cluster of a managed plugin.
+        // With a managed plugin, Docker's cluster allocates the addresses.
         mesh_socket: socket(&flags.plugin_mesh_socket, MESH_SOCKET, !flags.plugin_v2)?,
         socket: socket(&flags.plugin_socket, SOCKET, true)?,
         is_managed: flags.plugin_v2,
@@ -36,7 +37,7 @@ pub(crate) fn options(flags: &PluginFlags, run_dir: &Path) -> Result<PluginOptio
     })
 }
 
-/// Removes sockets that an ended daemon left: an engine would wait there for an answer.
+/// Removes the sockets that a stopped daemon has left, because Docker Engine would wait on them for a response.
 pub(crate) fn remove_stale_sockets() {
     if run_dir() != Path::new(DEFAULT_RUN_DIR) {
         return;

@@ -1,4 +1,4 @@
-//! Flags of the Docker API proxy, to its configuration (docs/protocol/docker.md A2).
+//! Converts the flags of the Docker API proxy to its configuration (docs/protocol/docker.md A2).
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ const SOCKET: &str = "/var/run/weave/weave.sock";
 /// Name of the socket of a daemon that does not use the usual directories.
 const SOCKET_NAME: &str = "weave.sock";
 
-/// The configuration of the proxy.
+/// Returns the configuration of the proxy.
 pub(crate) fn options(
     flags: &ProxyFlags,
     given: &Given,
@@ -27,12 +27,14 @@ pub(crate) fn options(
     if listen.is_empty() {
         listen.push(usual_socket(run_dir).to_string_lossy().into_owned());
     }
+
     let naming = Naming::new(
         flags.hostname_from_label.clone(),
         &flags.hostname_match,
         flags.hostname_replacement.clone(),
     );
     let naming = naming.map_err(|error| Failure::exit(1, error.to_string()))?;
+
     Ok(ProxyOptions {
         listen,
         tls: tls(&flags.tls, given),
@@ -46,7 +48,7 @@ pub(crate) fn options(
     })
 }
 
-/// Where clients find the proxy unless it is told to listen elsewhere.
+/// Returns the default socket of the proxy.
 pub(crate) fn usual_socket(run_dir: &Path) -> PathBuf {
     if run_dir == Path::new(DEFAULT_RUN_DIR) {
         PathBuf::from(SOCKET)
@@ -55,30 +57,31 @@ pub(crate) fn usual_socket(run_dir: &Path) -> PathBuf {
     }
 }
 
-/// Removes the socket that an ended daemon left.
+/// Removes the socket that a stopped daemon has left.
 pub(crate) fn remove_stale_socket() {
     daemon::runtime::docker::libnetwork::remove_stale(&[usual_socket(&run_dir())]);
 }
 
-/// An absolute path, or `host:port`.
+/// Converts a value of `-H` to an absolute path or `host:port`.
 fn address(text: &String) -> Result<String, Failure> {
-    let wrong = || Failure::exit(1, format!("Invalid protocol format: {text:?}"));
+    let invalid = || Failure::exit(1, format!("Invalid protocol format: {text:?}"));
     let (path, host) = match text.split_once("://") {
         Some(("unix", path)) => (path, ""),
         Some(("tcp", host)) => ("", host),
-        Some(_) => return Err(wrong()),
+        Some(_) => return Err(invalid()),
         None if text.starts_with('/') => (text.as_str(), ""),
         None => ("", text.as_str()),
     };
+
     let has_port = host
         .rsplit_once(':')
         .is_some_and(|(_, port)| port.parse::<u16>().is_ok());
     match (path.starts_with('/'), has_port) {
         (true, _) => Ok(path.to_owned()),
-        // All addresses, as Weave Net reads it.
+        // As in Weave Net, a missing host means all addresses.
         (_, true) if host.starts_with(':') => Ok(format!("0.0.0.0{host}")),
         (_, true) => Ok(host.to_owned()),
-        _ => Err(wrong()),
+        _ => Err(invalid()),
     }
 }
 
@@ -90,6 +93,7 @@ fn tls(flags: &TlsFlags, given: &Given) -> ProxyTls {
             ProxyTls::LikeEngine
         };
     }
+
     let directory = variables::read("DOCKER_CERT_PATH").map_or_else(
         || PathBuf::from(variables::read("HOME").unwrap_or_default()).join(".docker"),
         PathBuf::from,
@@ -98,7 +102,9 @@ fn tls(flags: &TlsFlags, given: &Given) -> ProxyTls {
         Some(path) => std::path::absolute(path).unwrap_or_else(|_| path.into()),
         None => directory.join(name),
     };
-    // An authority has no other use. Release 0.1.0 copied `--tls --tlscacert` from an engine, to which they mean this.
+
+    // A CA certificate has no use except to verify clients. Release 0.1.0 copied `--tls --tlscacert` from Docker Engine, for which
+    // they mean that.
     let verifies = flags.tlsverify || flags.tlscacert.is_some() && !given.has("tlsverify");
     ProxyTls::On(TlsOptions {
         certificate: file(&flags.tlscert, "cert.pem"),
@@ -124,7 +130,7 @@ mod tests {
                 ..
             }) => options(&args.proxy, &given, Path::new("/run/weft")),
             Ok(_) => panic!("another verb"),
-            Err(wrong) => panic!("{:?}", wrong.mistake),
+            Err(invalid) => panic!("{:?}", invalid.mistake),
         }
     }
 

@@ -1,5 +1,5 @@
-//! The file of settings: the daemon's flags as keys of TOML (docs/operations.md). It has no vocabulary and no meaning of its
-//! own: what it says becomes flags in front of those that were typed, and its schema comes of their declaration.
+//! The settings file, whose TOML keys are the daemon's flags (docs/operations.md). It has no semantics of its own: its settings
+//! become flags in front of those that were typed, and its schema is derived from the declaration of the flags.
 
 mod draft;
 mod keys;
@@ -20,7 +20,7 @@ use crate::cli::args::parse::{Environment, Invocation, PEERS, parse, variable};
 use crate::cli::args::{DaemonArgs, Verb};
 use crate::client::Client;
 use crate::config::Options;
-use crate::config::check::refuse_wrong_words;
+use crate::config::check::refuse_invalid_flags;
 use crate::config::passphrase::read_secondary;
 
 pub(crate) use draft::Draft;
@@ -31,15 +31,15 @@ pub(crate) const FILE_BYTES_MAX: usize = 1 << 20;
 /// The name of the [`lock`] in the run directory.
 pub(crate) const LOCK_NAME: &str = "weft.settings.lock";
 
-/// What a file says of one key.
+/// One key of a file, with its values.
 struct Setting {
-    /// `file:line: key`.
+    /// The prefix of an error message about it: `file:line: key`.
     place: String,
     key: Key,
     values: Vec<String>,
 }
 
-/// The same invocation with the settings of its file, if its verb takes one and there is one.
+/// Adds the settings from the file to an invocation, if its command reads that file and the file exists.
 pub(crate) fn add_file(program: CalledAs, typed: Invocation) -> Result<Invocation, Failure> {
     add_file_in(program, typed, &|name| std::env::var_os(name))
 }
@@ -61,17 +61,20 @@ pub(crate) fn add_file_in(
             _ => return Ok(typed),
         },
     };
+
+    // Flags and variables override the file.
     let mut settings = read(&path)?;
-    let is_said = |setting: &Setting| match (setting.key.flag.as_str(), &setting.key.arg) {
+    let is_overridden = |setting: &Setting| match (setting.key.flag.as_str(), &setting.key.arg) {
         (PEERS, _) => !args.peers.is_empty() || args.mesh.resume,
         ("resume", _) if !args.peers.is_empty() => true,
         ("password-file", _) if args.encryption.password.is_some() => true,
         (flag, arg) => typed.given.has(flag) || variable(arg, environment).is_some(),
     };
-    settings.retain(|setting| !is_said(setting));
+    settings.retain(|setting| !is_overridden(setting));
+
     let mut words = vec![format!("--config={}", path.display())];
     words.extend(typed.given.without(&["config"], &args.peers));
-    merge(program, (&typed.name, &words), &settings, environment)
+    merge(program, &typed.name, &words, &settings, environment)
 }
 
 /// Takes the lock of the commands that change the settings or the passphrase files.
@@ -85,7 +88,7 @@ pub(crate) fn lock() -> anyhow::Result<Lock> {
     })
 }
 
-/// The file that counts if none is named. Warns if it is not the one that the operator probably expects.
+/// Returns the file that is read if none is named. Warns if it is not the one that the operator probably expects.
 fn default_file() -> PathBuf {
     let path = settings_file();
     if path != Path::new(USUAL_SETTINGS_FILE) && Path::new(USUAL_SETTINGS_FILE).exists() {
@@ -98,22 +101,23 @@ fn default_file() -> PathBuf {
     path
 }
 
-/// `config check`.
+/// Runs `config check`.
 pub(crate) fn check(client: &Client, file: Option<String>) -> Outcome {
     let file = file.or_else(|| variables::read("WEFT_CONFIG"));
     let path = file.map_or_else(default_file, PathBuf::from);
     let Checked { count, warnings } =
         check_text(client.program, &path, &text_of(&path)?, Passphrase::Read)?;
+
     let verdict = match warnings.len() {
         0 => "no problems found".to_owned(),
         1 => "1 warning".to_owned(),
         several => format!("{several} warnings"),
     };
     let noun = if count == 1 { "setting" } else { "settings" };
-    let said = format!("{}: {count} {noun}, {verdict}\n", path.display());
+    let text = format!("{}: {count} {noun}, {verdict}\n", path.display());
     let value = json!({ "file": path, "settings": count, "warnings": warnings });
     hints::warn(warnings);
-    client.say(&value, &said)
+    client.say(&value, &text)
 }
 
 /// The result of checking a file that a daemon would accept.
@@ -123,7 +127,7 @@ pub(crate) struct Checked {
     warnings: Vec<String>,
 }
 
-/// Whether the file with the passphrase is looked at.
+/// Whether a check also reads the passphrase file.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Passphrase {
     Read,
@@ -137,36 +141,40 @@ pub(crate) fn check_text(
     text: &str,
     passphrase: Passphrase,
 ) -> Result<Checked, Failure> {
-    let settings = take_apart(path, text)?;
+    let settings = parse_settings(path, text)?;
     let words = [format!("--config={}", path.display()), "--".to_owned()];
-    let whole = merge(program, ("daemon", &words), &settings, &|_| None)?;
+    let invocation = merge(program, "daemon", &words, &settings, &|_| None)?;
+
     let mut warnings = Vec::new();
-    if let Some(args) = daemon_args(&whole.verb).filter(|_| passphrase == Passphrase::Read) {
-        let options = Options::new(args, &whole.given);
-        let about = |flag| settings.iter().find(|setting| setting.key.flag == flag);
-        let setting = about("password-file").or_else(|| about("min-protocol-version"));
+    if let Some(args) = daemon_args(&invocation.verb)
+        && passphrase == Passphrase::Read
+    {
+        let options = Options::new(args, &invocation.given);
+        let setting_for = |flag| settings.iter().find(|setting| setting.key.flag == flag);
+        let setting = setting_for("password-file").or_else(|| setting_for("min-protocol-version"));
         let password = options
             .password()
-            .map_err(|failure| blamed(program, setting, failure))?;
+            .map_err(|failure| attribute_to(program, setting, failure))?;
         read_secondary(options.secondary_file().as_deref(), password.as_ref()).map_err(
             |error| {
-                blamed(
+                attribute_to(
                     program,
-                    about("secondary-password-file").or(setting),
+                    setting_for("secondary-password-file").or(setting),
                     error.into(),
                 )
             },
         )?;
         options
             .config(password.as_ref())
-            .map_err(|failure| blamed(program, setting, failure))?;
+            .map_err(|failure| attribute_to(program, setting, failure))?;
         warnings = options.passphrase_warnings(program, password.as_ref(), &|_| None);
     }
+
     let count = settings.len();
     Ok(Checked { count, warnings })
 }
 
-/// `config schema`.
+/// Runs `config schema`.
 pub(crate) fn schema(client: &Client) -> Outcome {
     crate::base::output::print_json(&keys::schema(client.program))
 }
@@ -183,7 +191,7 @@ fn daemon_args(verb: &Verb) -> Option<&DaemonArgs> {
 }
 
 fn read(path: &Path) -> anyhow::Result<Vec<Setting>> {
-    take_apart(path, &text_of(path)?)
+    parse_settings(path, &text_of(path)?)
 }
 
 fn text_of(path: &Path) -> anyhow::Result<String> {
@@ -196,17 +204,23 @@ fn text_of(path: &Path) -> anyhow::Result<String> {
     read().with_context(|| format!("reading the settings from {}", path.display()))
 }
 
-/// In the order of the file. No error shows what it says: a passphrase may have found its way there.
-fn take_apart(path: &Path, text: &str) -> anyhow::Result<Vec<Setting>> {
-    let line = |at: usize| 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+/// Returns the settings in the order of the file. No error quotes a value, because the file may contain a passphrase by mistake.
+fn parse_settings(path: &Path, text: &str) -> anyhow::Result<Vec<Setting>> {
+    let line_number = |offset: usize| {
+        1 + text
+            .bytes()
+            .take(offset)
+            .filter(|byte| *byte == b'\n')
+            .count()
+    };
     let table = DeTable::parse(text).map_err(|error| {
-        let number = line(error.span().map_or(0, |span| span.start));
-        let words = text
+        let number = line_number(error.span().map_or(0, |span| span.start));
+        let assignment = text
             .lines()
             .nth(number - 1)
             .and_then(|line| line.split_once('='));
         let is_key = |word: &&str| *word == "password" || keys::find(&keys::all(), word).is_ok();
-        let key = words
+        let key = assignment
             .map(|(key, _)| key.trim())
             .filter(is_key)
             .map(|key| format!("{key}: "));
@@ -217,13 +231,19 @@ fn take_apart(path: &Path, text: &str) -> anyhow::Result<Vec<Setting>> {
             error.message()
         )
     })?;
+
     let mut entries = Vec::from_iter(table.get_ref());
     entries.sort_by_key(|(name, _)| name.span().start);
-    let (known, mut settings) = (keys::all(), Vec::new());
+    let known = keys::all();
+    let mut settings = Vec::new();
     let directory = std::path::absolute(path)?.with_file_name("");
     for (name, value) in entries {
         let shown = wire::quote::printable(name.get_ref());
-        let place = format!("{}:{}: {shown}", path.display(), line(name.span().start));
+        let place = format!(
+            "{}:{}: {shown}",
+            path.display(),
+            line_number(name.span().start)
+        );
         let read = keys::find(&known, name.get_ref())
             .and_then(|key| Ok((key.clone(), key.values(value.get_ref(), &directory)?)));
         let (key, values) = read.map_err(|why| anyhow!("{place}: {why}"))?;
@@ -232,41 +252,47 @@ fn take_apart(path: &Path, text: &str) -> anyhow::Result<Vec<Setting>> {
     Ok(settings)
 }
 
-/// A verb with these settings in front of its words, which have a `--` before the peers. If that is wrong, the first setting
-/// is named with which it is wrong in that way.
+/// Parses a command with these settings in front of the `typed` arguments, which have a `--` before the peers. If that fails,
+/// the error names the setting that causes it.
 fn merge(
     program: CalledAs,
-    (verb, typed): (&str, &[String]),
+    verb: &str,
+    typed: &[String],
     settings: &[Setting],
     environment: Environment<'_>,
 ) -> Result<Invocation, Failure> {
-    let with = |settings: &[Setting]| {
+    let parse_with = |settings: &[Setting]| {
         let words = [vec![verb.to_owned()], words_of(settings, typed)].concat();
         let parsed = parse(program, &words, environment);
-        let mut whole = parsed.map_err(|wrong| Failure::exit(1, wrong.mistake.message(program)))?;
-        whole
+        let mut invocation =
+            parsed.map_err(|error| Failure::exit(1, error.mistake.message(program)))?;
+        invocation
             .given
             .from_file
             .extend(settings.iter().map(|setting| setting.key.flag.clone()));
-        if let Some(args) = daemon_args(&whole.verb) {
-            refuse_wrong_words(args, &Options::new(args, &whole.given))?;
+        if let Some(args) = daemon_args(&invocation.verb) {
+            refuse_invalid_flags(args, &Options::new(args, &invocation.given))?;
         }
-        Ok(whole)
+        Ok(invocation)
     };
-    with(settings).map_err(|failure: Failure| {
-        let is_alike = |count: &usize| {
-            with(&settings[..*count]).is_err_and(|other| words(&other) == words(&failure))
+
+    parse_with(settings).map_err(|failure: Failure| {
+        // The culprit is the last setting of the shortest prefix that fails with the same message.
+        let fails_alike = |count: &usize| {
+            parse_with(&settings[..*count])
+                .is_err_and(|other| message_of(&other) == message_of(&failure))
         };
-        let last = (0..=settings.len())
-            .find(is_alike)
+        let culprit = (0..=settings.len())
+            .find(fails_alike)
             .and_then(|count| count.checked_sub(1));
-        blamed(program, last.map(|at| &settings[at]), failure)
+        attribute_to(program, culprit.map(|index| &settings[index]), failure)
     })
 }
 
 /// Returns the flags of these settings, then the `typed` words, then the peers of the settings.
 fn words_of(settings: &[Setting], typed: &[String]) -> Vec<String> {
-    let (mut words, mut peers) = (Vec::new(), &[][..]);
+    let mut words = Vec::new();
+    let mut peers = &[][..];
     for Setting { key, values, .. } in settings {
         match key.flag.as_str() {
             PEERS => peers = values,
@@ -276,17 +302,18 @@ fn words_of(settings: &[Setting], typed: &[String]) -> Vec<String> {
     [&words, typed, peers].concat()
 }
 
-fn blamed(program: CalledAs, setting: Option<&Setting>, failure: Failure) -> Failure {
+/// Prefixes the message of a failure with the place of the setting that caused it.
+fn attribute_to(program: CalledAs, setting: Option<&Setting>, failure: Failure) -> Failure {
     match setting {
         Some(setting) => Failure::exit(
             1,
-            format!("{program}: {}: {}", setting.place, words(&failure)),
+            format!("{program}: {}: {}", setting.place, message_of(&failure)),
         ),
         None => failure,
     }
 }
 
-fn words(failure: &Failure) -> String {
+fn message_of(failure: &Failure) -> String {
     if let Failure::Other(error) = failure {
         format!("{error:#}")
     } else {

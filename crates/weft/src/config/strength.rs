@@ -1,4 +1,4 @@
-//! What a passphrase is worth to somebody who guesses, and passphrases that nobody guesses.
+//! Estimates the entropy of a passphrase, and generates strong ones.
 
 use anyhow::Context;
 use mesh::Password;
@@ -9,22 +9,22 @@ use crate::base::error::Outcome;
 use crate::base::output::print;
 use crate::client::Client;
 
-/// A passphrase worth fewer bits is warned about: at 10^12 guesses a second, 2^80 take 38 000 years.
+/// A passphrase with fewer bits gets a warning. At 10^12 guesses a second, 2^80 guesses take 38 000 years.
 pub(crate) const BITS_ENOUGH: u32 = 80;
 
-/// Characters of those we make: 131 bits.
-const MADE_CHARS: usize = 22;
+/// The length of a generated passphrase, which gives 131 bits.
+const GENERATED_CHARS: usize = 22;
 const ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
-/// More than this is enough whatever it is.
+/// Only this many characters count towards the estimate.
 const JUDGED_CHARS: usize = 256;
-/// A word out of 8000, which are as many as people choose from.
+/// The entropy of one word out of 8000, which is about as many as people choose from.
 const WORD_BITS: u32 = 13;
-/// Longer runs of letters are several words.
+/// A longer run of letters counts as several words.
 const WORD_LETTERS: u32 = 9;
 const DIGIT_BITS: u32 = 3;
 const OTHER_BITS: u32 = 5;
-/// Rows and columns of keys, which fingers find by themselves.
+/// Rows and columns of common keyboards, which are easy to guess.
 const KEYBOARD: [&str; 13] = [
     "qwertyuiop",
     "asdfghjkl",
@@ -41,85 +41,92 @@ const KEYBOARD: [&str; 13] = [
     "yxcvbnm",
 ];
 
-/// Prints a new one.
+/// Prints a new passphrase.
 pub(crate) fn passphrase(client: &Client) -> Outcome {
-    let made = make()?;
+    let line = generate_line()?;
     if !client.json {
-        return print(&made);
+        return print(&line);
     }
-    // In pieces, so that there is no copy to be wiped.
-    ["{\n    \"passphrase\": \"", made.trim_end(), "\"\n}\n"]
+    // The JSON is printed in pieces, so that there is no copy of the passphrase to wipe.
+    ["{\n    \"passphrase\": \"", line.trim_end(), "\"\n}\n"]
         .into_iter()
         .try_for_each(print)
 }
 
 /// Returns a new passphrase.
 pub(crate) fn generate() -> anyhow::Result<Password> {
-    Password::new(make()?.trim_end()).context("generating a passphrase")
+    Password::new(generate_line()?.trim_end()).context("generating a passphrase")
 }
 
-/// One that `launch` does not warn about, with the end of its line.
-fn make() -> anyhow::Result<Zeroizing<String>> {
+/// Generates a passphrase that `launch` does not warn about, followed by a newline.
+fn generate_line() -> anyhow::Result<Zeroizing<String>> {
     loop {
-        let mut made = Zeroizing::new(String::with_capacity(MADE_CHARS + 1));
-        while made.len() < MADE_CHARS {
+        let mut line = Zeroizing::new(String::with_capacity(GENERATED_CHARS + 1));
+        while line.len() < GENERATED_CHARS {
             let mut byte = Zeroizing::new([0]);
             getrandom(&mut *byte, GetRandomFlags::empty()).context("generating a passphrase")?;
-            // The two numbers without a character are drawn again, so that all are as likely.
+            // Rejection sampling: the two values beyond the alphabet are drawn again, so that all characters are equally likely.
             if let Some(character) = ALPHABET.get(usize::from(byte[0] % 64)) {
-                made.push(char::from(*character));
+                line.push(char::from(*character));
             }
         }
-        if bits(&made) >= BITS_ENOUGH {
-            made.push('\n');
-            return Ok(made);
+        if bits(&line) >= BITS_ENOUGH {
+            line.push('\n');
+            return Ok(line);
         }
     }
 }
 
-/// What guessing a passphrase costs whoever knows how people choose them, bits:
+/// Estimates the entropy of a passphrase in bits, for an attacker who knows how people choose them:
 ///
-/// * a character that ends a row (`aaa`, `123`, `cba`, `qwe`) or three that were there before is worth nothing;
-/// * any other digit 3, any other character 5;
-/// * but if letters stand together as in words, then each word of up to nine letters is worth 13, and a
-///   sign between words counts once.
+/// * A character counts nothing if it ends a sequence (`aaa`, `123`, `cba`, `qwe`), or three characters that occurred before.
+/// * Any other digit counts 3 bits, and any other character 5.
+/// * If the letters look like words, each word of up to nine letters counts 13 bits instead, and each distinct separator
+///   counts once.
 ///
-/// As in words are three and a half letters together on average, if each word has three to nine or a
-/// quarter of all letters are vowels. `0 1 3 4 5 7 @ $` between letters are letters (`n3tw0rk`), but not
-/// where `2 6 8 9` are between letters too: then they are there by chance.
+/// Letters look like words if their runs are at least three and a half letters long on average, and either each run has three to
+/// nine letters or a quarter of all letters are vowels. `0 1 3 4 5 7 @ $` between letters count as letters (`n3tw0rk`), unless
+/// `2 6 8 9` also occur between letters, which suggests that the digits are random.
 ///
-/// Nobody can tell for sure: a quotation is worth less, and a few passphrases made by a machine look like words.
+/// This is only an estimate: a quotation is weaker, and a few generated passphrases look like words.
 pub(crate) fn bits(text: &str) -> u32 {
     let end = text.char_indices().nth(JUDGED_CHARS);
     let text = end.map_or(text, |(end, _)| &text[..end]);
-    let is_disguised = !text
+    let may_be_leetspeak = !text
         .char_indices()
-        .any(|(at, character)| "2689".contains(character) && is_between_letters(text, at));
-    let (mut of_any, mut beside_words) = (0, 0);
+        .any(|(offset, character)| "2689".contains(character) && is_between_letters(text, offset));
+
+    let mut bits_as_characters = 0;
+    let mut bits_between_words = 0;
     let mut vowels = 0;
     let mut words: Vec<Word> = Vec::new();
-    let mut before = Before::Other;
-    for (at, character) in text.char_indices() {
-        let is_new = !goes_on(text, at, character);
-        let worth = match character {
+    let mut previous = CharKind::Other;
+    for (offset, character) in text.char_indices() {
+        let is_new = !is_predictable(text, offset, character);
+        let character_bits = match character {
             _ if !is_new => 0,
             '0'..='9' => DIGIT_BITS,
             _ => OTHER_BITS,
         };
-        of_any += worth;
-        let (is_joined, now) = if character.is_alphabetic() {
-            before.then(character.is_uppercase())
-        } else if is_disguised && "013457@$".contains(character) && is_between_letters(text, at) {
-            (true, before)
+        bits_as_characters += character_bits;
+
+        let (is_joined, kind) = if character.is_alphabetic() {
+            previous.followed_by(character.is_uppercase())
+        } else if may_be_leetspeak
+            && "013457@$".contains(character)
+            && is_between_letters(text, offset)
+        {
+            (true, previous)
         } else {
-            before = Before::Other;
-            if character.is_ascii_digit() || !text[..at].contains(character) {
-                beside_words += worth;
+            previous = CharKind::Other;
+            if character.is_ascii_digit() || !text[..offset].contains(character) {
+                bits_between_words += character_bits;
             }
             continue;
         };
-        before = now;
-        // Nobody draws letters of other alphabets by chance.
+        previous = kind;
+
+        // Letters outside ASCII count as vowels, because they suggest words and not a generator.
         vowels += u32::from(!character.is_ascii() || "aeiouAEIOU0134@".contains(character));
         if !is_joined {
             words.push(Word::default());
@@ -129,28 +136,29 @@ pub(crate) fn bits(text: &str) -> u32 {
             word.new_letters += u32::from(is_new);
         }
     }
+
     if !are_words(&words, vowels) {
-        return of_any;
+        return bits_as_characters;
     }
-    beside_words + words.iter().map(Word::worth).sum::<u32>()
+    bits_between_words + words.iter().map(Word::bits).sum::<u32>()
 }
 
-/// Letters that stand together.
+/// A run of letters.
 #[derive(Default)]
 struct Word {
     letters: u32,
-    /// Those that end no row.
+    /// The letters that are not predictable.
     new_letters: u32,
 }
 
 impl Word {
-    fn worth(&self) -> u32 {
+    fn bits(&self) -> u32 {
         let words = self.new_letters.div_ceil(WORD_LETTERS);
         (OTHER_BITS * self.new_letters).min(WORD_BITS * words)
     }
 }
 
-/// Whether somebody chose these, rather than a machine each letter.
+/// Returns whether these runs look like words that a person chose, and not like random letters.
 fn are_words(words: &[Word], vowels: u32) -> bool {
     let count = u32::try_from(words.len()).unwrap_or(u32::MAX);
     let letters: u32 = words.iter().map(|word| word.letters).sum();
@@ -158,10 +166,10 @@ fn are_words(words: &[Word], vowels: u32) -> bool {
     count > 0 && 2 * letters >= 7 * count && (4 * vowels >= letters || words.iter().all(is_usual))
 }
 
-/// Whether the digits and signs here have a letter before and behind them.
-fn is_between_letters(text: &str, at: usize) -> bool {
+/// Returns whether the run of digits, `@` and `$` at this offset has a letter on both sides.
+fn is_between_letters(text: &str, offset: usize) -> bool {
     let is_other = |character: &char| !character.is_ascii_digit() && !"@$".contains(*character);
-    let (before, behind) = text.split_at(at);
+    let (before, behind) = text.split_at(offset);
     let ends = [
         before.chars().rev().find(is_other),
         behind.chars().find(is_other),
@@ -169,38 +177,38 @@ fn is_between_letters(text: &str, at: usize) -> bool {
     ends.iter().all(|end| end.is_some_and(char::is_alphabetic))
 }
 
-/// Whether the character here ends a row, or three that were there before.
-fn goes_on(text: &str, at: usize, character: char) -> bool {
-    let mut earlier = text[..at].char_indices().rev();
+/// Returns whether the character at this offset ends a sequence, or three characters that occurred before.
+fn is_predictable(text: &str, offset: usize, character: char) -> bool {
+    let mut earlier = text[..offset].char_indices().rev();
     let (Some((_, second)), Some((start, first))) = (earlier.next(), earlier.next()) else {
         return false;
     };
+
     let step = u32::from(second).abs_diff(u32::from(first));
-    let three = &text[start..at + character.len_utf8()];
+    let trigram = &text[start..offset + character.len_utf8()];
     let is_on_keyboard = KEYBOARD.iter().any(|row| {
-        let mut keys = three.to_ascii_lowercase();
-        let there = row.contains(&keys);
-        keys = keys.chars().rev().collect();
-        there || row.contains(&keys)
+        let keys = trigram.to_ascii_lowercase();
+        let reversed: String = keys.chars().rev().collect();
+        row.contains(&keys) || row.contains(&reversed)
     });
-    let is_row = step <= 1
+    let is_sequence = step <= 1
         && u32::from(second) + u32::from(second) == u32::from(first) + u32::from(character);
-    is_row || is_on_keyboard || text[..at].contains(three)
+    is_sequence || is_on_keyboard || text[..offset].contains(trigram)
 }
 
-/// What the character before was.
+/// The kind of a character, by which the boundaries of words are found.
 #[derive(Clone, Copy)]
-enum Before {
+enum CharKind {
     Other,
-    /// A capital that opens a word.
+    /// A capital that begins a word.
     Initial,
     Capital,
     Small,
 }
 
-impl Before {
-    /// Whether a letter belongs to the word of the one before, and what it is itself.
-    const fn then(self, is_capital: bool) -> (bool, Self) {
+impl CharKind {
+    /// Returns whether the next letter continues the word, and the kind of that letter.
+    const fn followed_by(self, is_capital: bool) -> (bool, Self) {
         match (self, is_capital) {
             (Self::Other | Self::Small, true) => (false, Self::Initial),
             (Self::Initial | Self::Capital, true) => (true, Self::Capital),
@@ -250,12 +258,16 @@ mod tests {
     #[test]
     fn passphrases_of_ours_are_long_all_different_and_never_warned_about() {
         let made: std::collections::BTreeSet<_> = (0..1000)
-            .map(|_| make().expect("the kernel gives random bytes").to_string())
+            .map(|_| {
+                generate_line()
+                    .expect("the kernel gives random bytes")
+                    .to_string()
+            })
             .collect();
         assert_eq!(made.len(), 1000);
         for text in made {
             let text = text.trim_end();
-            assert_eq!(text.len(), MADE_CHARS);
+            assert_eq!(text.len(), GENERATED_CHARS);
             assert!(bits(text) >= BITS_ENOUGH, "{text}");
         }
     }

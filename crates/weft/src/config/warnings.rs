@@ -13,7 +13,7 @@ use crate::cli::args::parse::Environment;
 use crate::config::strength::{BITS_ENOUGH, bits};
 
 impl Options<'_> {
-    /// What the user should know about the passphrase that these options gave, or about its absence.
+    /// Returns the warnings about the passphrase that these options gave, or about its absence.
     pub(crate) fn passphrase_warnings(
         &self,
         program: CalledAs,
@@ -23,13 +23,15 @@ impl Options<'_> {
         let Some(password) = password else {
             return self.missing_passphrase(environment).into_iter().collect();
         };
+
         let file = self.args.encryption.password_file.as_deref();
         let file = file.filter(|path| *path != "-" && !self.is_password_given());
         let place = file.map(|path| format!(" in {path}")).unwrap_or_default();
+
         let mut warnings = Vec::new();
-        for what in stray_characters(password) {
+        for problem in stray_characters(password) {
             warnings.push(format!(
-                "the passphrase{place} {what}; peers connect only if theirs is exactly the same"
+                "the passphrase{place} {problem}; peers connect only if theirs is exactly the same"
             ));
         }
         if let Some(path) = file.filter(|path| is_world_readable(path)) {
@@ -54,10 +56,11 @@ impl Options<'_> {
         let Ok(Some(secondary)) = read_secondary(Some(&path), Some(primary)) else {
             return Vec::new();
         };
+
         let mut warnings = Vec::from_iter(
             stray_characters(&secondary)
                 .iter()
-                .map(|what| format!("the secondary passphrase in {path} {what}")),
+                .map(|problem| format!("the secondary passphrase in {path} {problem}")),
         );
         if is_world_readable(&path) {
             warnings.push(format!(
@@ -93,7 +96,7 @@ impl Options<'_> {
     }
 }
 
-/// A warning if the two variables for the passphrase disagree.
+/// Returns a warning if the two variables for the passphrase disagree.
 pub(crate) fn conflicting_variables() -> Option<String> {
     let [first, second] = PASSWORDS.map(|name| variables::read(name).and_then(Password::new));
     let [first_name, second_name] = PASSWORDS;

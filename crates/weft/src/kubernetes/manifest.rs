@@ -20,13 +20,14 @@ use crate::client::Client;
 use crate::config;
 
 /// How long input that no flag asks for may take to begin. Under `ssh`, standard input is a pipe that stays silent.
-const INPUT_PATIENCE: Timespec = Timespec {
+const INPUT_TIMEOUT: Timespec = Timespec {
     tv_sec: 10,
     tv_nsec: 0,
 };
 
 pub(super) fn print(client: &Client, args: &KubeArgs) -> Outcome {
-    let (options, flags) = (options(args)?, &args.manifest);
+    let options = options(args)?;
+    let flags = &args.manifest;
     let objects = match read_input(flags.replace || flags.undo)? {
         None => manifest::fresh(&options),
         Some(live) if flags.undo => {
@@ -39,6 +40,7 @@ pub(super) fn print(client: &Client, args: &KubeArgs) -> Outcome {
             vec![set]
         }
     };
+
     let yaml = manifest::to_yaml(&objects).map_err(anyhow::Error::from)?;
     client.say(
         &json!({"apiVersion": "v1", "kind": "List", "items": objects}),
@@ -56,6 +58,7 @@ fn options(args: &KubeArgs) -> anyhow::Result<Options> {
         args.daemon.is_empty(),
         "the manifest takes no flags of the daemon: put them in its variable EXTRA_ARGS"
     );
+
     if let Some(image) = &flags.image {
         let is_image = !image.is_empty() && image.bytes().all(|byte| byte.is_ascii_graphic());
         ensure!(is_image, "invalid --image {image:?}: use REGISTRY/NAME:TAG");
@@ -87,6 +90,7 @@ fn options(args: &KubeArgs) -> anyhow::Result<Options> {
         );
     }
     args.api_server.as_deref().map(parse_server).transpose()?;
+
     Ok(Options {
         image: flags.image.clone(),
         secret: flags.secret.clone(),
@@ -107,12 +111,13 @@ fn read_input(is_needed: bool) -> anyhow::Result<Option<Live>> {
     if !is_needed
         && poll(
             &mut [PollFd::new(&input, PollFlags::IN)],
-            Some(&INPUT_PATIENCE),
+            Some(&INPUT_TIMEOUT),
         )? == 0
     {
         hints::warn(["standard input is silent, so this manifest is for a new cluster; use --replace to wait".to_owned()]);
         return Ok(None);
     }
+
     let mut bytes = Vec::new();
     linux::system::file::read_into(&input, INPUT_BYTES_MAX, &mut bytes)
         .context("reading standard input")?;
@@ -126,7 +131,7 @@ fn check_settings(live: &Live) -> Outcome {
     let arguments = manifest::daemon_arguments(live).map_err(anyhow::Error::from)?;
     let invocation = parse_daemon(arguments, &|_| None)?;
     if let Verb::Daemon(args) = &invocation.verb {
-        config::check::refuse_wrong_words(args, &config::Options::new(args, &invocation.given))?;
+        config::check::refuse_invalid_flags(args, &config::Options::new(args, &invocation.given))?;
         crate::lifecycle::launch::warn_of_flags(args, true);
         super::policy::exemptions(&args.policy)?;
     }

@@ -52,7 +52,9 @@ pub(super) fn has_database() -> bool {
 
 /// Takes over Weave Net's peer name, ring and pods, if it has this node.
 pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow::Result<()> {
-    let (path, bridge, state_dir) = (database_path(), &config.host.bridge, &config.host.state_dir);
+    let path = database_path();
+    let bridge = &config.host.bridge;
+    let state_dir = &config.host.state_dir;
     if !path.exists() {
         let port = Netlink::open()?.link(ROUTER_PORT)?;
         ensure!(
@@ -62,12 +64,16 @@ pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow:
         );
         return Ok(());
     }
+
     wait_for_router(config.mesh.port)?;
     let (mut database, range) = read_database(&path, true)?;
     let wanted = config.ipam.as_ref().map(|ipam| ipam.universe);
-    if let Some(range) = range.filter(|range| Some(*range) != wanted) {
+    if let Some(range) = range
+        && Some(range) != wanted
+    {
         bail!("Weave Net's address range is {range}: set IPALLOC_RANGE to it");
     }
+
     let ports = adopt_pods(&mut database)?;
     // Weft's rules are in place before Weave Net's go, so no isolated pod is ever open.
     enforce_policies(
@@ -75,15 +81,23 @@ pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow:
         &config.host.run_dir,
         interfaces(&ports, &database, bridge),
     )?;
+
     let switch = Switch::find(bridge, DEFAULT_DATAPATH)?;
-    let of_bridge = switch.as_ref().map(|it| PeerName::from_bytes(it.mac.0));
-    let name = database.ring.as_ref().map(|(name, _)| *name).or(of_bridge);
+    let name_from_bridge = switch
+        .as_ref()
+        .map(|switch| PeerName::from_bytes(switch.mac.0));
+    let name = database
+        .ring
+        .as_ref()
+        .map(|(name, _)| *name)
+        .or(name_from_bridge);
     if let Some(switch) = switch {
-        // Without its tunnels, nothing that Weave Net left can send in clear.
+        // Without its tunnels, nothing that Weave Net left can send plaintext.
         switch.set_tunnels_up(false)?;
         switch.reduce_to_bridge()?;
     }
     weave::remove_ipsec_and_rules(bridge)?;
+
     if let Some(name) = name {
         state::retire(state_dir)?;
         state::import(
@@ -99,6 +113,7 @@ pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow:
             ports.len()
         );
     }
+
     std::fs::rename(&path, path.with_added_extension("migrated"))
         .context("renaming Weave Net's database")?;
     Ok(std::fs::File::open(path.with_file_name(""))?.sync_all()?)
@@ -118,7 +133,8 @@ fn wait_for_router(port: u16) -> anyhow::Result<()> {
 /// Turns each allocation that has a pod's interface into an endpoint of Weft's CNI plugin. Returns the port of each.
 fn adopt_pods(database: &mut Database) -> anyhow::Result<BTreeMap<String, String>> {
     let mut netlink = Netlink::open()?;
-    let (links, mut adopted) = (netlink.links()?, BTreeMap::new());
+    let links = netlink.links()?;
+    let mut adopted = BTreeMap::new();
     let mut ports = BTreeMap::new();
     for (container, owned) in &database.owned {
         // A pod that Weft added before an earlier way back is known by its tag.
@@ -137,8 +153,10 @@ fn adopt_pods(database: &mut Database) -> anyhow::Result<BTreeMap<String, String
         else {
             continue;
         };
+
         let tag = IfaliasTag::new(&EndpointId::Managed(id.clone()), container);
         netlink.change(port, &[LinkProperty::IfaliasTag(&tag)])?;
+
         ports.insert(id.to_string(), port.name.clone());
         adopted.insert(
             container.clone(),
@@ -151,6 +169,7 @@ fn adopt_pods(database: &mut Database) -> anyhow::Result<BTreeMap<String, String
             ),
         );
     }
+
     database
         .owned
         .retain(|container, _| !adopted.contains_key(container));
@@ -172,8 +191,8 @@ fn interfaces(
             port: port.clone(),
             mac: visible
                 .iter()
-                .find(|it| it.port.name == *port)
-                .map(|it| it.mac),
+                .find(|attachment| attachment.port.name == *port)
+                .map(|attachment| attachment.mac),
             addresses: cidrs
                 .filter_map(|&(bits, length)| Ipv4Cidr::new(bits.into(), length))
                 .collect(),
@@ -185,10 +204,12 @@ fn interfaces(
 
 /// Gives the node back to Weave Net. It does nothing if Weft does not have it.
 pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
-    let (path, state_dir) = (database_path(), state_dir());
+    let path = database_path();
+    let state_dir = state_dir();
     if !has_state(&state_dir) {
         return Ok(());
     }
+
     wait_for_router(DEFAULT_PORT)?;
     if !path.exists()
         && let Some(mut database) = state::export(&state_dir)?
@@ -209,6 +230,7 @@ pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
         }
         replace(&path, &database.encode(), 0o660)?;
     }
+
     daemon::lifecycle::start::end_forwarding()?;
     weave::remove_our_rules()?;
     linux::netfilter::flow_table::remove()?;
@@ -223,11 +245,13 @@ pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
         }
         .restore()?;
     }
+
     // Weave Net's plugin refuses the versions that Weft lists, and its first container writes a missing file.
-    let conflist = cni_directories()[1].join(CONFLIST);
+    let conflist = cni_directories().conf_dir.join(CONFLIST);
     if std::fs::read_to_string(&conflist).is_ok_and(|text| text.contains("cniVersions")) {
         remove(&conflist)?;
     }
+
     state::retire(&state_dir)?;
     eprintln!("gave this node back to Weave Net");
     Ok(())

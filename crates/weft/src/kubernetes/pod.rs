@@ -81,6 +81,7 @@ fn start(program: CalledAs, kube: &KubeArgs, update: UpdateOptions) -> Outcome {
     if read(STANDBY_VARIABLE).is_none() {
         removal.run_if_asked(false)?;
     }
+
     let arguments = kube::settings::daemon_arguments(&read, &kube.daemon);
     let invocation = parse_daemon(arguments, &|name| std::env::var_os(name))?;
     let Invocation {
@@ -92,8 +93,9 @@ fn start(program: CalledAs, kube: &KubeArgs, update: UpdateOptions) -> Outcome {
         return Err(anyhow!("the daemon's arguments ask for help: remove that flag").into());
     };
     let options = Options::new(&args, &given);
-    crate::config::check::refuse_wrong_words(&args, &options)?;
+    crate::config::check::refuse_invalid_flags(&args, &options)?;
     launch::warn_of_flags(&args, true);
+
     let password = launch::take_password(program, &options)?;
     let mut config = options.config(password.as_ref())?;
     if password.is_none()
@@ -104,12 +106,14 @@ fn start(program: CalledAs, kube: &KubeArgs, update: UpdateOptions) -> Outcome {
     {
         return Err(anyhow!("WEAVE_PASSWORD is empty: fill its Secret, or remove the variable to run without encryption").into());
     }
+
     let mut kubernetes = kubernetes_options(&removal, &config, update);
     kubernetes.policy = policy::settings(&args.policy, &given, &config, &kubernetes.node)?;
     kubernetes.passphrases = password.map(|password| passphrase_reader(&options, password));
     let address = &args.policy.npc_metrics_addr;
     config.http.policy_metrics =
         (args.policy.expect_npc && !address.is_empty()).then(|| address.clone());
+
     let ranges = pod_ranges(&config)?;
     let is_first_start = !has_state(&config.host.state_dir) && !migration::has_database();
     if is_first_start
@@ -141,16 +145,17 @@ fn start(program: CalledAs, kube: &KubeArgs, update: UpdateOptions) -> Outcome {
     launch::run_daemon(&options, config)
 }
 
-/// The daemon reports what is wrong with the files.
+/// Installs the CNI files. The warnings are ignored here, because the daemon reports what is wrong with the files.
 fn install_cni_files() -> anyhow::Result<()> {
-    let [bin_dir, conf_dir] = cni_directories();
+    let Directories { bin_dir, conf_dir } = cni_directories();
     reference::install(&bin_dir)?;
     install::install(&bin_dir, &conf_dir, is_hairpin()).map(drop)
 }
 
 /// Returns the function that reads the files of the passphrases again. A `primary` without a file stays as it is.
 fn passphrase_reader(options: &Options<'_>, primary: Password) -> PassphraseReader {
-    let (file, secondary_file) = (options.password_file(), options.secondary_file());
+    let file = options.password_file();
+    let secondary_file = options.secondary_file();
     let fixed = file.is_none().then_some(primary);
     Arc::new(move || {
         let read = file
@@ -205,13 +210,13 @@ fn daemon() -> Endpoint {
 
 /// Returns the function that keeps the node's CNI files installed.
 fn cni_reconciler() -> CniReconciler {
-    let [bin_dir, conf_dir] = cni_directories();
+    let Directories { bin_dir, conf_dir } = cni_directories();
     Arc::new(move |limited_pods| {
         let problems = install::reconcile(&bin_dir, &conf_dir, is_hairpin(), limited_pods);
         let problems = problems.unwrap_or_else(|error| vec![format!("{error:#}")]);
         // The operator knows the paths on the node.
         let root = root().join("").display().to_string();
-        Vec::from_iter(problems.iter().map(|it| it.replace(&root, "/")))
+        Vec::from_iter(problems.iter().map(|problem| problem.replace(&root, "/")))
     })
 }
 
@@ -228,6 +233,7 @@ fn removal(kube: &KubeArgs) -> anyhow::Result<Removal<Directories>> {
             kube::settings::REMOVE
         ),
     };
+
     let node = read("HOSTNAME").filter(|name| kube::node::is_name(name));
     Ok(Removal {
         node: node.context(
@@ -241,7 +247,7 @@ fn removal(kube: &KubeArgs) -> anyhow::Result<Removal<Directories>> {
         state_dir: state_dir(),
         run_dir: run_dir(),
         is_final,
-        cni: Directories(cni_directories()),
+        cni: cni_directories(),
     })
 }
 
@@ -264,8 +270,8 @@ fn kubernetes_options(
         follows_daemon: false,
         founders: None,
         api_service: read("KUBERNETES_SERVICE_HOST")
-            .and_then(|it| it.parse::<std::net::IpAddr>().ok())
-            .and_then(|it| Cidr::new(it, if it.is_ipv4() { 32 } else { 128 })),
+            .and_then(|text| text.parse::<std::net::IpAddr>().ok())
+            .and_then(|address| Cidr::new(address, if address.is_ipv4() { 32 } else { 128 })),
         update,
         reconcile_cni: cni_reconciler(),
     }

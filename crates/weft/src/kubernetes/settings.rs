@@ -10,6 +10,7 @@ use crate::base::argv0::CalledAs;
 use crate::base::variables;
 use crate::cli::args::Verb;
 use crate::cli::args::parse::{Invocation, parse};
+use crate::plugin::uninstall::Directories;
 
 const HTTPS_PORT: u16 = 443;
 
@@ -19,10 +20,10 @@ pub(super) fn parse_daemon(
     environment: &dyn Fn(&OsStr) -> Option<OsString>,
 ) -> anyhow::Result<Invocation> {
     let words = Vec::from_iter(["daemon".to_owned()].into_iter().chain(arguments));
-    let invocation = parse(CalledAs::Weft, &words, environment).map_err(|wrong| {
+    let invocation = parse(CalledAs::Weft, &words, environment).map_err(|error| {
         anyhow!(
             "invalid setting in the DaemonSet's variables or arguments: {}",
-            wrong.mistake.message(CalledAs::Weft)
+            error.mistake.message(CalledAs::Weft)
         )
     })?;
     ensure!(
@@ -33,7 +34,7 @@ pub(super) fn parse_daemon(
         && let Some(word) = args
             .peers
             .iter()
-            .find(|it| ["true", "false"].contains(&it.as_str()))
+            .find(|peer| ["true", "false"].contains(&peer.as_str()))
     {
         bail!("the DaemonSet has {word:?} as a peer: give the value of a switch as --FLAG={word}");
     }
@@ -51,11 +52,12 @@ pub(super) fn parse_server(text: &str) -> anyhow::Result<(String, u16)> {
             Some((host, port)) => (host, port.parse().ok().filter(|port| *port != 0)?),
             None => (rest, HTTPS_PORT),
         };
+
         let ipv6 = host
             .strip_prefix('[')
-            .and_then(|it| it.strip_suffix(']')?.parse::<Ipv6Addr>().ok());
+            .and_then(|rest| rest.strip_suffix(']')?.parse::<Ipv6Addr>().ok());
         let name = || Some(host.to_ascii_lowercase()).filter(|name| kube::node::is_name(name));
-        Some((ipv6.map(|it| it.to_string()).or_else(name)?, port))
+        Some((ipv6.map(|address| address.to_string()).or_else(name)?, port))
     };
     parse().with_context(|| {
         format!("invalid address of the API server {text:?}: use HOST:PORT or https://HOST:PORT")
@@ -72,8 +74,11 @@ pub(super) fn server_of_service() -> anyhow::Result<(String, u16)> {
 }
 
 /// Returns the directories of CNI plugins and of their configurations.
-pub(super) fn cni_directories() -> [PathBuf; 2] {
-    ["opt/cni/bin", "etc/cni/net.d"].map(|path| root().join(path))
+pub(super) fn cni_directories() -> Directories {
+    Directories {
+        bin_dir: root().join("opt/cni/bin"),
+        conf_dir: root().join("etc/cni/net.d"),
+    }
 }
 
 pub(super) fn root() -> PathBuf {
@@ -83,7 +88,7 @@ pub(super) fn root() -> PathBuf {
 /// Returns where the node's files are, if this process runs in Weft's pod.
 pub(crate) fn node_root() -> Option<PathBuf> {
     let is_pod = variables::read("KUBERNETES_SERVICE_HOST").is_some();
-    (is_pod && cni_directories()[1].is_dir()).then(root)
+    (is_pod && cni_directories().conf_dir.is_dir()).then(root)
 }
 
 #[cfg(test)]

@@ -28,7 +28,10 @@ pub(crate) fn find_database(config: &Config, given: &Given) -> Option<Found> {
 
 /// Fails if a daemon with this configuration would ignore Weave Net's addresses.
 pub(super) fn refuse_new_ring(program: CalledAs, config: &Config, given: &Given) -> Outcome {
-    find_database(config, given).map_or(Ok(()), |found| Err(refusal(program, &found)))
+    match find_database(config, given) {
+        Some(found) => Err(refusal(program, &found)),
+        None => Ok(()),
+    }
 }
 
 /// Returns the error for a database that the command cannot import.

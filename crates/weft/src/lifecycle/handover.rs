@@ -20,21 +20,24 @@ use crate::base::variables::{run_dir, state_dir};
 use crate::base::{hints, prompt};
 use crate::cli::args::ReloadArgs;
 use crate::client::Client;
-use passphrase::{Reading, round};
+use passphrase::{FileReport, describe_round};
 
 /// The flags and peers of a daemon, by name.
 type Settings = BTreeMap<String, String>;
 
 pub(crate) fn upgrade(client: &Client) -> Outcome {
     let program = std::env::current_exe().context("locating the weft binary")?;
-    let (path, version) = (program.display(), env!("CARGO_PKG_VERSION"));
+    let path = program.display();
+    let version = env!("CARGO_PKG_VERSION");
     let before = status(client);
     hints::warn(
         before
             .as_ref()
-            .and_then(|it| cut_off::warning(client.program, it)),
+            .and_then(|status| cut_off::warning(client.program, status)),
     );
+
     hand_over(client, Some(&program))?;
+
     let mut done = match before.as_ref().filter(|before| before.version != version) {
         Some(before) => format!(
             "upgraded from {} to {version}: the daemon now runs {path}",
@@ -43,44 +46,55 @@ pub(crate) fn upgrade(client: &Client) -> Outcome {
         None => format!("upgraded: the daemon now runs {path}, version {version}"),
     };
     let now = status(client);
-    if let Some(round) = round(before.as_ref(), now.as_ref()) {
+    if let Some(round) = describe_round(before.as_ref(), now.as_ref()) {
         done += &format!("; {round}");
     }
+
     // The upgrade itself has succeeded, whatever became of the passphrase files.
-    let reading = reading(client, now.as_ref());
+    let files = file_report(client, now.as_ref());
     hints::warn(
-        reading
+        files
             .problem
-            .map(|it| format!("{}; {}", it.cause, it.fix)),
+            .map(|problem| format!("{}; {}", problem.cause, problem.fix)),
     );
-    confirm(client, &done)
+    print_result(client, &done)
 }
 
 pub(crate) fn reload(client: &Client, args: &ReloadArgs) -> Outcome {
     let settings = || client.get_json::<Settings>("/v1/settings").ok();
-    let (settings_before, before) = (settings(), status(client));
+    let settings_before = settings();
+    let before = status(client);
     confirm_cut_off(client, args, before.as_ref())?;
+
     hand_over(client, None)?;
+
     let now = status(client);
-    let round = round(before.as_ref(), now.as_ref());
-    let changed = settings_before
-        .zip(settings())
-        .map(|(before, now)| changes(&before, &now));
-    let changed = changed.map(|changed| Vec::from_iter(changed.into_iter().chain(round)));
-    let Reading { remark, problem } = reading(client, now.as_ref());
+    let round = describe_round(before.as_ref(), now.as_ref());
+    let changed = match (settings_before, settings()) {
+        (Some(before), Some(now)) => {
+            let mut changed = changes(&before, &now);
+            changed.extend(round);
+            Some(changed)
+        }
+        _ => None,
+    };
+    let FileReport { remark, problem } = file_report(client, now.as_ref());
     let is_unchanged = changed.as_ref().is_some_and(Vec::is_empty);
-    let has_lost_secondary = before.is_some_and(|it| it.secondary_passphrase.is_some())
-        && now.is_some_and(|it| it.secondary_passphrase.is_none());
+    let has_lost_secondary = before.is_some_and(|status| status.secondary_passphrase.is_some())
+        && now.is_some_and(|status| status.secondary_passphrase.is_none());
     let done = match changed {
         Some(_) if is_unchanged => "reloaded: no setting changed".to_owned(),
         Some(changed) => format!("reloaded: {}", changed.join(", ")),
         // Release 0.1.0 does not report its settings.
         None => "reloaded: the daemon now runs with the current settings".to_owned(),
     };
+
     if let Some(problem) = problem {
         // Such a reload can only have been meant to change the passphrase.
         if problem.may_hide_change && (is_unchanged || has_lost_secondary) {
-            let (program, cause, fix) = (client.program, problem.cause, hints::line(&problem.fix));
+            let program = client.program;
+            let cause = problem.cause;
+            let fix = hints::line(&problem.fix);
             return Err(Failure::exit(
                 1,
                 format!("{program}: {cause} ({done})\n{fix}"),
@@ -88,20 +102,23 @@ pub(crate) fn reload(client: &Client, args: &ReloadArgs) -> Outcome {
         }
         hints::warn([format!("{}; {}", problem.cause, problem.fix)]);
     }
+
     if !is_unchanged {
-        return confirm(client, &done);
+        return print_result(client, &done);
     }
     let hint = hints::line(&format!(
         "the arguments of '{} launch' override the settings file, and a passphrase that is not in a file needs a restart",
         client.program
     ));
-    let remark = remark.map(|it| format!("; {it}")).unwrap_or_default();
-    confirm(client, &format!("{done}{remark}\n{hint}"))
+    let remark = remark
+        .map(|remark| format!("; {remark}"))
+        .unwrap_or_default();
+    print_result(client, &format!("{done}{remark}\n{hint}"))
 }
 
 /// Warns if the reload would disconnect this host. Only a person at a terminal is asked, because scripts and systemd cannot answer.
 fn confirm_cut_off(client: &Client, args: &ReloadArgs, status: Option<&Status>) -> Outcome {
-    let Some(warning) = status.and_then(|it| cut_off::warning(client.program, it)) else {
+    let Some(warning) = status.and_then(|status| cut_off::warning(client.program, status)) else {
         return Ok(());
     };
     hints::warn([warning]);
@@ -125,12 +142,12 @@ fn status(client: &Client) -> Option<Status> {
 }
 
 /// Asks the daemon which passphrase files it has read.
-fn reading(client: &Client, status: Option<&Status>) -> Reading {
+fn file_report(client: &Client, status: Option<&Status>) -> FileReport {
     match client.get_json::<Option<Files>>(FILES_ROUTE) {
-        Ok(Some(files)) => Reading::of(&files, client.program),
-        Ok(None) => Reading::default(),
-        Err(_) if status.is_some_and(|it| !it.encryption) => Reading::default(),
-        Err(_) => Reading::unreported(client.program),
+        Ok(Some(files)) => FileReport::of(&files, client.program),
+        Ok(None) => FileReport::default(),
+        Err(_) if status.is_some_and(|status| !status.encryption) => FileReport::default(),
+        Err(_) => FileReport::unreported(client.program),
     }
 }
 
@@ -156,17 +173,19 @@ fn changes(before: &Settings, now: &Settings) -> Vec<String> {
         .collect()
 }
 
-fn confirm(client: &Client, done: &str) -> Outcome {
+fn print_result(client: &Client, done: &str) -> Outcome {
     if !client.json {
         eprintln!("{} {done}", client.program);
     }
     client.say(&json!({ "pid": Lock::holder(&state_dir()) }), "")
 }
 
-/// Has the daemon hand over to another binary, or to its own with the present settings.
+/// Asks the daemon to hand over to another binary, or to its own with the current settings.
 pub(crate) fn hand_over(client: &Client, to: Option<&Path>) -> Outcome {
-    let (program, unreachable) = (client.program, client.codes.unreachable);
+    let program = client.program;
+    let unreachable = client.codes.unreachable;
     need_root(program)?;
+
     let daemon = || Lock::holder(&state_dir());
     let (code, why, hint) = match daemon::lifecycle::handover::request(&run_dir(), to) {
         Ok(Ok(())) => return Ok(()),

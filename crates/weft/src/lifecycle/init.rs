@@ -29,7 +29,7 @@ use crate::base::{files, hints, systemd};
 use crate::cli::args::parse::{Given, PEERS, parse};
 use crate::cli::args::{DaemonArgs, InitArgs, Verb};
 use crate::client::Client;
-use crate::config::check::refuse_wrong_words;
+use crate::config::check::refuse_invalid_flags;
 use crate::config::passphrase::read_file;
 use crate::config::settings::{self, Draft};
 use crate::config::{Options, addresses, docker_host};
@@ -50,8 +50,9 @@ enum Owner {
 }
 
 pub(crate) fn init(client: &Client, args: &InitArgs, given: &Given) -> Outcome {
-    let (program, options) = (client.program, Options::new(&args.daemon, given));
-    if launch::answers_at_once(client, &args.daemon, &options)? {
+    let program = client.program;
+    let options = Options::new(&args.daemon, given);
+    if launch::print_info_if_asked(client, &args.daemon, &options)? {
         return Ok(());
     }
     check_arguments(program, "init", &args.daemon, given)?;
@@ -94,7 +95,7 @@ pub(super) fn check_arguments(
 ) -> Outcome {
     need_root(program)?;
     docker_host::settle(program, verb, args, given)?;
-    refuse_wrong_words(args, &Options::new(args, given))
+    refuse_invalid_flags(args, &Options::new(args, given))
 }
 
 /// The set-up of this host by `init` or `join`. Nothing changes before [`SetUp::commit`].
@@ -148,14 +149,14 @@ impl SetUp {
     pub(super) fn check(&self, program: CalledAs) -> Result<Config, Failure> {
         self.draft.check(program)?;
         let words = [vec!["daemon".to_owned()], self.draft.arguments()?].concat();
-        let whole = parse(program, &words, &|_| None).map_err(|wrong| wrong.mistake)?;
-        let Verb::Daemon(args) = &whole.verb else {
+        let invocation = parse(program, &words, &|_| None).map_err(|error| error.mistake)?;
+        let Verb::Daemon(args) = &invocation.verb else {
             return Err(anyhow!("the settings are not those of a daemon").into());
         };
-        let config = Options::new(args, &whole.given).config_without_password()?;
+        let config = Options::new(args, &invocation.given).config_without_password()?;
 
         if self.running.is_none() {
-            first_start::refuse_new_ring(program, &config, &whole.given)?;
+            first_start::refuse_new_ring(program, &config, &invocation.given)?;
             launch::refuse_taken_address(program, &args.api.http_addr)?;
         }
         if (self.running.is_none() || self.gives_up_ring)
@@ -168,7 +169,7 @@ impl SetUp {
         Ok(config)
     }
 
-    /// Writes the files, and has the daemon run with them. Returns a description of each change.
+    /// Writes the files, and makes the daemon use them. Returns a description of each change.
     pub(super) fn commit(
         &self,
         client: &Client,
@@ -195,7 +196,7 @@ impl SetUp {
                 Ok(()) => {
                     "the settings are as they were; correct the cause and run this again".to_owned()
                 }
-                Err(also) => format!("the former settings failed too: {also:#}"),
+                Err(restore_error) => format!("the former settings failed too: {restore_error:#}"),
             };
             return Err(Failure::with_hint(
                 client.program,
@@ -204,11 +205,11 @@ impl SetUp {
             ));
         }
 
-        let launched = self
-            .running
-            .iter()
-            .filter(|_| self.former.owner != Owner::Service);
-        hints::warn(launched.flat_map(flags::dropped_variables));
+        if let Some(running) = &self.running
+            && self.former.owner != Owner::Service
+        {
+            hints::warn(flags::dropped_variables(running));
+        }
         Ok(changes)
     }
 }
@@ -237,12 +238,13 @@ fn owner(running: Option<&Running>, draft: &Draft) -> anyhow::Result<Owner> {
         "neither 'weft launch' nor weft.service started the daemon (process {}): stop it and disable whatever starts it, and run this again",
         running.pid
     );
+
     let is_supervised = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_some();
     let has_flags = !is_supervised || flags::override_file(running, draft);
     Ok(Owner::Launch { has_flags })
 }
 
-/// Has the daemon run with the saved settings, now and after each boot. `changes` lists what was done so far.
+/// Makes the daemon run with the saved settings, now and after each boot. `changes` lists what was done so far.
 fn activate(
     client: &Client,
     draft: &Draft,
@@ -250,7 +252,8 @@ fn activate(
     owner: Owner,
     changes: &mut Vec<String>,
 ) -> anyhow::Result<()> {
-    let (has_drivers, has_new_files) = (config.plugin.is_some(), !changes.is_empty());
+    let has_drivers = config.plugin.is_some();
+    let has_new_files = !changes.is_empty();
     if systemd::is_usable() {
         if !systemd::has_service() {
             changes.push(format!(
@@ -262,31 +265,29 @@ fn activate(
             changes.push("enabled weft.service".to_owned());
         }
     }
-    let can_stay = match owner {
+
+    let can_reload = match owner {
         Owner::Nobody => false,
         Owner::Service => true,
         Owner::Launch { has_flags } => !has_flags && !systemd::is_usable(),
     };
-    if can_stay && !has_new_files && is_up_to_date(client) == Some(true) {
+    if can_reload && !has_new_files && is_up_to_date(client) == Some(true) {
         return Ok(());
     }
     // A reload fails, and changes nothing, if a setting needs a restart.
-    if can_stay && handover::hand_over(client, None).is_ok() {
+    if can_reload && handover::hand_over(client, None).is_ok() {
         changes.push("reloaded the daemon".to_owned());
         return Ok(());
     }
+
     stop::end_daemon().map_err(|failure| anyhow!(failure.in_one_line()))?;
     service::start(draft.path(), has_drivers)?;
-    changes.push(
-        match owner {
-            Owner::Nobody => "started the daemon",
-            Owner::Launch { .. } if systemd::is_usable() => {
-                "moved the running daemon to weft.service"
-            }
-            Owner::Launch { .. } | Owner::Service => "restarted the daemon",
-        }
-        .to_owned(),
-    );
+    let change = match owner {
+        Owner::Nobody => "started the daemon",
+        Owner::Launch { .. } if systemd::is_usable() => "moved the running daemon to weft.service",
+        Owner::Launch { .. } | Owner::Service => "restarted the daemon",
+    };
+    changes.push(change.to_owned());
     Ok(())
 }
 
@@ -294,14 +295,17 @@ fn activate(
 fn is_up_to_date(client: &Client) -> Option<bool> {
     let running = Running::find(client.program).ok()??;
     let mut wanted = running.given.redacted();
-    wanted.extend(
-        (!running.args.peers.is_empty()).then(|| (PEERS.to_owned(), running.args.peers.join(","))),
-    );
+    if !running.args.peers.is_empty() {
+        wanted.insert(PEERS.to_owned(), running.args.peers.join(","));
+    }
     let mut used: BTreeMap<String, String> = client.get_json("/v1/settings").ok()?;
     for settings in [&mut wanted, &mut used] {
         settings.remove("config");
     }
-    let password = running.password_file().and_then(|it| read_file(&it).ok()?);
+
+    let password = running
+        .password_file()
+        .and_then(|path| read_file(&path).ok()?);
     Some(wanted == used && is_passphrase_of_daemon(password.as_ref()).ok()?)
 }
 
@@ -317,23 +321,28 @@ struct Former {
 impl Former {
     /// Restores the settings, and starts the daemon as it was started before.
     fn restore(&self) -> anyhow::Result<()> {
-        let (path, has_drivers) = (
-            self.draft.path(),
-            self.draft.value("plugin").is_none_or(|it| it == "true"),
-        );
+        let path = self.draft.path();
+        let has_drivers = self
+            .draft
+            .value("plugin")
+            .is_none_or(|value| value == "true");
+
         // systemd would keep restarting a daemon that fails.
         systemd::stop_service()?;
+
         if self.had_file || self.owner != Owner::Nobody {
             self.draft.save()?;
         } else {
             // With an empty file, the service could start unencrypted.
             files::remove(path)?;
         }
+
         if self.was_enabled {
             systemd::enable_service(has_drivers)?;
         } else {
             systemd::disable_service()?;
         }
+
         match self.owner {
             Owner::Service => systemd::start_service(has_drivers),
             Owner::Launch { .. } => service::launch(path),
@@ -378,13 +387,15 @@ pub(super) fn describe(
 ) -> Value {
     let program = client.program;
     if !client.json {
-        changes.iter().for_each(|change| eprintln!("{change}"));
+        for change in changes {
+            eprintln!("{change}");
+        }
         let unchanged = if changes.is_empty() {
             "nothing to change: "
         } else {
             ""
         };
-        eprintln!("{unchanged}{program} runs{}", started::in_words(status));
+        eprintln!("{unchanged}{program} runs{}", started::summary(status));
     }
     if !systemd::is_usable() {
         hints::warn([format!(

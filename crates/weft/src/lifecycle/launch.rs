@@ -1,7 +1,7 @@
 //! `launch`, `daemon` and the hidden `supervise`.
 //!
-//! `launch` starts `supervise` in a session of its own and waits for its word; `supervise` starts
-//! `daemon` and starts it again when it dies. The passphrase travels through pipes only.
+//! `launch` starts `supervise` in a session of its own and waits until it reports readiness. `supervise` starts
+//! `daemon` and restarts it when it dies. The passphrase travels through pipes only.
 
 mod old_unit;
 pub(super) mod started;
@@ -34,17 +34,17 @@ use crate::cli::args::parse::Given;
 use crate::cli::args::{DaemonArgs, LaunchArgs};
 use crate::client::Client;
 use crate::client::diagnose;
-use crate::config::check::refuse_wrong_words;
+use crate::config::check::refuse_invalid_flags;
 use crate::config::docker_host;
 use crate::config::passphrase::{changed_mark, read_input};
 use crate::config::{Options, addresses, names, warnings};
 use old_unit::Supervision;
 
-/// How long whoever has the control address may take to say what it is.
-const PROBE_PATIENCE: Duration = Duration::from_secs(2);
-/// How long a supervisor is given to end.
-const ENDING_LOOKS: u32 = 25;
-const ENDING_PAUSE: Duration = Duration::from_millis(20);
+/// The timeout of the request that identifies whatever listens on the control address.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often, and at which interval, a launch checks whether a supervisor has exited.
+const EXIT_POLLS: u32 = 25;
+const EXIT_POLL_PERIOD: Duration = Duration::from_millis(20);
 /// Flags of `launch` that are not for the supervisor, or reach it by another way.
 const NOT_PASSED_ON: &[&str] = &[
     "no-restart",
@@ -53,13 +53,15 @@ const NOT_PASSED_ON: &[&str] = &[
     "password",
     "password-file",
 ];
-/// What a daemon is started with that reads its passphrase from its supervisor.
+/// The flag that makes a daemon read its passphrase from its supervisor.
 const PASSWORD_BY_PIPE: &str = "--password-file=-";
-/// Those that say what the passphrase is.
+/// The flags that give the passphrase.
 const PASSWORD_FLAGS: &[&str] = &["password", "password-file"];
 const SECONDARY_FLAG: &str = "secondary-password-file";
-/// Log files larger than this are put aside at launch, bytes.
+/// A log file that is larger than this is rotated at launch.
 const LOG_BYTES_KEPT: u64 = 1 << 20;
+/// How many lines of the log are shown if a daemon died without a fatal message.
+const LOG_TAIL_LINES: usize = 5;
 
 /// Imports the state of Weave Net, if the host has that and none of Weft's.
 pub(crate) type Migrate = fn(CalledAs, &Given, &mut Config) -> Result<Inheritance, Failure>;
@@ -81,7 +83,7 @@ pub(crate) fn launch(
 ) -> Outcome {
     let program = client.program;
     let options = Options::new(&args.daemon, given);
-    if answers_at_once(client, &args.daemon, &options)? {
+    if print_info_if_asked(client, &args.daemon, &options)? {
         return Ok(());
     }
     need_root(program)?;
@@ -89,25 +91,30 @@ pub(crate) fn launch(
         eprintln!(
             "weft.service has already started the daemon, so the flags of this launch have no effect"
         );
-        return started::say(client, &run_dir());
+        return started::report(client, &run_dir());
     }
 
     docker_host::settle(program, "launch", &args.daemon, given)?;
     hints::warn(warnings::conflicting_variables());
     if args.launch.foreground {
-        move_password("launch", &args.daemon, given)?;
+        reexec_without_password("launch", &args.daemon, given)?;
     }
     docker_host::check(program, &args.daemon.host.docker_api)?;
     warn(&args.daemon);
-    refuse_wrong_words(&args.daemon, &options)?;
-    if let Some(orphan) = orphan().filter(|_| !args.launch.foreground) {
-        let is_watched = take_password(program, &options)
-            .and_then(|password| watch_again(program, args, given, password));
-        let is_watched = is_watched.map_err(|error| error.to_string());
-        let found = hints::orphaned(program, &orphan, is_watched);
-        return Err(Failure::exit(EXIT_RUNNING, found));
+    refuse_invalid_flags(&args.daemon, &options)?;
+
+    // A daemon that has lost its supervisor gets a new one, and the launch fails as for any running daemon.
+    if let Some(orphan) = orphan()
+        && !args.launch.foreground
+    {
+        let adoption = take_password(program, &options)
+            .and_then(|password| adopt_orphan(program, args, given, password));
+        let adoption = adoption.map_err(|error| error.to_string());
+        let message = hints::orphaned(program, &orphan, adoption);
+        return Err(Failure::exit(EXIT_RUNNING, message));
     }
-    refuse_second(program, &args.daemon.api.http_addr)?;
+    refuse_second_daemon(program, &args.daemon.api.http_addr)?;
+
     let password = take_password(program, &options)?;
     let mut config = options.config(password.as_ref())?;
     if let Some(ipam) = &config.ipam {
@@ -122,12 +129,14 @@ pub(crate) fn launch(
     let run_dir = run_dir();
     store::create_directory(&run_dir).map_err(anyhow::Error::from)?;
     daemon::base::restart::forget_launch(&run_dir);
-    // There usually is none.
+    // The mark usually does not exist.
     let _ = std::fs::remove_file(changed_mark());
+
     if args.launch.foreground {
         return run_daemon(&options, config);
     }
     drop(config);
+
     if let Some(notice) = daemon::lifecycle::start::notice() {
         eprintln!("WARNING: {notice}");
     }
@@ -135,7 +144,7 @@ pub(crate) fn launch(
     if inheritance.starts_at_boot && !args.launch.no_restart {
         old_unit::keep_start_at_boot(program);
     }
-    started::say(client, &run_dir)
+    started::report(client, &run_dir)
 }
 
 fn warn(args: &DaemonArgs) {
@@ -159,6 +168,7 @@ pub(crate) fn warn_of_flags(args: &DaemonArgs, is_in_kubernetes: bool) {
             args.api.http_addr
         );
     }
+
     let no_fastdp = variables::read("WEAVE_NO_FASTDP").filter(|_| args.host.no_fastdp);
     let looks_false =
         |value: &String| ["0", "f", "false", "no", "off"].contains(&&*value.to_lowercase());
@@ -168,6 +178,7 @@ pub(crate) fn warn_of_flags(args: &DaemonArgs, is_in_kubernetes: bool) {
              keep the fast datapath"
         )]);
     }
+
     if let Some(warning) = names::warning(&args.names) {
         eprintln!("{warning}");
     }
@@ -194,7 +205,7 @@ fn start_supervisor(
     let run_dir = &run_dir();
     let log_path = run_dir.join(supervise::LOG_NAME);
     let is_large = std::fs::metadata(&log_path).is_ok_and(|log| log.len() > LOG_BYTES_KEPT);
-    // A daemon that runs goes on writing to it.
+    // A running daemon would keep writing to the renamed file.
     if is_large && Lock::holder(&state_dir()).is_none() {
         std::fs::rename(&log_path, log_path.with_extension("log.1")).context("renaming the log")?;
     }
@@ -206,27 +217,26 @@ fn start_supervisor(
         .with_context(|| format!("opening {}", log_path.display()))?;
     let log_start = log.metadata().context("reading the log")?.len();
 
-    // The daemon reads a file that its settings name by itself, each time.
+    // If the settings file names a passphrase file, the daemon reads that itself at each start.
     let password = password.filter(|_| !given.from_file.contains("password-file"));
     let mut command = supervisor_command(old_unit::supervision(program, args.launch.no_restart)?)?;
+
     // An adopted daemon keeps its file. Without it, a crash would undo any later change of the passphrase.
-    let adopted = orphan().and_then(|it| it.variable(LAUNCHED_PASSWORD_FILE));
+    let adopted = orphan().and_then(|orphan| orphan.variable(LAUNCHED_PASSWORD_FILE));
     let file = adopted.or_else(|| Options::new(&args.daemon, given).password_file());
     command.env(
         LAUNCHED_PASSWORD_FILE,
         file.filter(|_| password.is_some()).unwrap_or_default(),
     );
-    // The supervisor changes its directory.
-    let secondary = args
-        .daemon
-        .encryption
-        .secondary_password_file
-        .as_ref()
-        .filter(|_| !given.from_file.contains(SECONDARY_FLAG));
-    if let Some(path) = secondary {
+
+    // The path has to be absolute, because the supervisor changes its working directory.
+    if let Some(path) = &args.daemon.encryption.secondary_password_file
+        && !given.from_file.contains(SECONDARY_FLAG)
+    {
         let absolute = std::path::absolute(path).unwrap_or_default();
         command.arg(format!("--{SECONDARY_FLAG}={}", absolute.display()));
     }
+
     command
         .args(inherited_flags)
         .args(given.without(
@@ -241,47 +251,54 @@ fn start_supervisor(
         .stdout(Stdio::piped())
         .stderr(log);
     let mut child = command.spawn().context("starting the supervisor")?;
+
     let mut input = child.stdin.take().context("the supervisor has no input")?;
     input
         .write_all(password.map_or("", Password::expose).as_bytes())
         .context("passing the passphrase to the daemon")?;
     drop(input);
+
     let output = child
         .stdout
         .take()
         .context("the supervisor has no output")?;
-    let word = started::wait(program, output, &log_path)?;
-    if word.trim() == supervise::READY_WORD {
+    let line = started::wait(program, output, &log_path)?;
+    if line.trim() == supervise::READY_WORD {
         return Ok(());
     }
     let _ = child.wait();
-    Err(Failure::exit(1, last_words(program, &log_path, log_start)))
+    Err(Failure::exit(
+        1,
+        failure_from_log(program, &log_path, log_start),
+    ))
 }
 
-/// Why a daemon died, from its log.
-fn last_words(program: CalledAs, log_path: &Path, log_start: u64) -> String {
+/// Returns why a daemon died, from what it has logged since the offset `log_start`.
+fn failure_from_log(program: CalledAs, log_path: &Path, log_start: u64) -> String {
     let log = std::fs::read(log_path).unwrap_or_default();
-    let fresh = log
+    let new_text = log
         .get(usize::try_from(log_start).unwrap_or(0)..)
         .unwrap_or_default();
-    let fresh = String::from_utf8_lossy(fresh);
-    let mut fatal: Vec<&str> = fresh
+    let new_text = String::from_utf8_lossy(new_text);
+
+    let mut fatal: Vec<&str> = new_text
         .lines()
         .skip_while(|line| !line.starts_with("FATA: "))
         .collect();
     let died = hints::has_died(program, log_path);
     if fatal.is_empty() {
-        let tail: Vec<&str> = fresh.lines().collect();
-        let tail = tail[tail.len().saturating_sub(5)..].join("\n");
+        let tail: Vec<&str> = new_text.lines().collect();
+        let tail = tail[tail.len().saturating_sub(LOG_TAIL_LINES)..].join("\n");
         return format!("{died}\n{tail}");
     }
-    // `FATA: date time message`
+
+    // Keep only the message of `FATA: date time message`.
     fatal[0] = diagnose::message(fatal[0]).unwrap_or(fatal[0]);
     format!("{program}: {}\n{died}", fatal.join("\n"))
 }
 
-/// Whether a flag asked for a word instead of a launch.
-pub(super) fn answers_at_once(
+/// Handles the flags that print the version or the peer name instead of launching. Returns whether one was given.
+pub(super) fn print_info_if_asked(
     client: &Client,
     args: &DaemonArgs,
     options: &Options<'_>,
@@ -300,30 +317,31 @@ pub(super) fn answers_at_once(
     Ok(false)
 }
 
-/// Whether a daemon runs here, or is to be started again. The supervisor of one that has ended for good ends
-/// a moment later.
+/// Returns whether a daemon runs here, or is about to be restarted. If a daemon has ended for good, its supervisor exits
+/// a moment later, so this waits briefly.
 fn is_running() -> bool {
-    for _ in 0..ENDING_LOOKS {
+    for _ in 0..EXIT_POLLS {
         if Lock::holder(&state_dir()).is_some() {
             return true;
         }
         if Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_none() {
             return false;
         }
-        std::thread::sleep(ENDING_PAUSE);
+        std::thread::sleep(EXIT_POLL_PERIOD);
     }
     true
 }
 
-/// A daemon that runs without its supervisor, which must have been killed.
+/// Returns a daemon that runs without its supervisor, which must have been killed.
 fn orphan() -> Option<Orphan> {
-    let has_supervisor = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_some();
-    let orphan = || supervise::orphan(&state_dir(), &run_dir());
-    if has_supervisor { None } else { orphan() }
+    if Lock::holder_named(&run_dir(), SUPERVISOR_LOCK).is_some() {
+        return None;
+    }
+    supervise::orphan(&state_dir(), &run_dir())
 }
 
-/// Has a daemon watched whose supervisor is gone. It would be started again as it was, so its own passphrase is needed.
-fn watch_again(
+/// Starts a supervisor for a daemon that has lost its own. A restart has to use the same passphrase, so this launch must have it.
+fn adopt_orphan(
     program: CalledAs,
     args: &LaunchArgs,
     given: &Given,
@@ -338,7 +356,7 @@ fn watch_again(
     start_supervisor(program, args, given, password.as_ref(), &[])
 }
 
-fn refuse_second(program: CalledAs, control_address: &str) -> Outcome {
+fn refuse_second_daemon(program: CalledAs, control_address: &str) -> Outcome {
     if is_running() {
         return Err(Failure::exit(EXIT_RUNNING, hints::already_running(program)));
     }
@@ -349,21 +367,22 @@ fn refuse_second(program: CalledAs, control_address: &str) -> Outcome {
 pub(super) fn refuse_taken_address(program: CalledAs, control_address: &str) -> Outcome {
     if !control_address.starts_with('/') && !control_address.is_empty() {
         let endpoint = Endpoint::Tcp(control_address.to_owned());
-        let status = endpoint.probe("/status", PROBE_PATIENCE);
-        if status.is_ok_and(|answer| answer.body.contains("Service: router")) {
+        let status = endpoint.probe("/status", PROBE_TIMEOUT);
+        if status.is_ok_and(|response| response.body.contains("Service: router")) {
             first_start::refuse_running_router(program)?;
-            let ours = diagnose::elsewhere(program).filter(|_| program == CalledAs::Weft);
-            let taken = hints::address_is_taken(program, control_address);
-            let taken = ours.map_or(taken, |ours| {
-                format!("{ours}, or give this one another --http-addr")
-            });
-            return Err(Failure::exit(1, taken));
+
+            let other_daemon = diagnose::elsewhere(program).filter(|_| program == CalledAs::Weft);
+            let message = match other_daemon {
+                Some(other) => format!("{other}, or give this one another --http-addr"),
+                None => hints::address_is_taken(program, control_address),
+            };
+            return Err(Failure::exit(1, message));
         }
     }
     Ok(())
 }
 
-/// The passphrase, taken out of the process list.
+/// Returns the passphrase, and keeps it out of core dumps and the process list.
 pub(crate) fn take_password(
     program: CalledAs,
     options: &Options<'_>,
@@ -379,20 +398,22 @@ pub(crate) fn take_password(
     {
         eprintln!("WARNING: the passphrase is visible in the process list: {error}");
     }
+
     let environment = |name: &_| std::env::var_os(name);
     hints::warn(options.passphrase_warnings(program, password.as_ref(), &environment));
     Ok(password)
 }
 
-/// Has no passphrase among the words and the variables of a process that stays, where copies of it would stay as well:
-/// if there is one, this program runs again in its place, without them, and gets the passphrase by a pipe.
-fn move_password(verb: &str, args: &DaemonArgs, given: &Given) -> Outcome {
+/// Removes the passphrase from the arguments and the environment of a long-lived process, which would keep copies of it.
+/// If they contain one, this program re-executes itself without it, and receives it through a pipe.
+fn reexec_without_password(verb: &str, args: &DaemonArgs, given: &Given) -> Outcome {
     if args.encryption.password.is_none() {
         return Ok(());
     }
     let Some(password) = Options::new(args, given).password()? else {
         return Ok(());
     };
+
     let input = supervise::hand_over(&password).context("passing the passphrase to the daemon")?;
     let error = Command::new(std::env::current_exe().context("locating the weft binary")?)
         .arg0(std::env::args_os().next().unwrap_or_default())
@@ -417,14 +438,16 @@ fn move_password(verb: &str, args: &DaemonArgs, given: &Given) -> Outcome {
 pub(crate) fn daemon(client: &Client, args: &DaemonArgs, given: &Given) -> Outcome {
     let program = client.program;
     let options = Options::new(args, given);
-    if answers_at_once(client, args, &options)? {
+    if print_info_if_asked(client, args, &options)? {
         return Ok(());
     }
     need_root(program)?;
+
     docker_host::settle(program, "daemon", args, given)?;
     hints::warn(warnings::conflicting_variables());
-    move_password("daemon", args, given)?;
+    reexec_without_password("daemon", args, given)?;
     warn(args);
+
     let password = take_password(program, &options)?;
     let config = options.config(password.as_ref())?;
     first_start::refuse_new_ring(program, &config, given)?;
@@ -445,10 +468,11 @@ pub(crate) fn run_daemon(options: &Options<'_>, config: Config) -> Outcome {
     }
 }
 
-/// Keeps a daemon running; started by `launch` only.
+/// Keeps a daemon running. Only `launch` runs this command.
 pub(crate) fn supervise(args: &LaunchArgs, given: &Given) -> Outcome {
     let password = Password::new(read_input().context("reading the passphrase")?);
     linux::system::proc::detach_from_terminal().context("detaching from the terminal")?;
+
     let mut arguments = vec!["daemon".to_owned()];
     if password.is_some() {
         linux::system::proc::disable_core_dumps()
@@ -457,11 +481,13 @@ pub(crate) fn supervise(args: &LaunchArgs, given: &Given) -> Outcome {
     }
     arguments.extend(given.without(NOT_PASSED_ON, &args.daemon.peers));
     let mut restart = !args.launch.no_restart;
-    // One that runs goes on as it was launched.
+
+    // An adopted daemon keeps the arguments with which it was launched.
     if let Some(orphan) = supervise::orphan(&state_dir(), &run_dir()) {
         arguments = orphan.arguments().unwrap_or(arguments);
         restart = orphan.restart;
     }
+
     let plan = Plan {
         program: std::env::current_exe().context("locating the weft binary")?,
         arguments,

@@ -19,7 +19,7 @@ use crate::cli::args::{DaemonArgs, Verb};
 use crate::config::passphrase::{SECONDARY_SUFFIX, lasting_path, salt};
 use crate::config::settings;
 
-/// The timeout of the question about the passphrase.
+/// The timeout of the request that checks the passphrase.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A daemon process, with its arguments and the present contents of its settings file.
@@ -36,15 +36,17 @@ impl Running {
         let Some(pid) = Lock::holder(&state_dir()) else {
             return Ok(None);
         };
+
         let variables = variables_of(pid)?;
         let environment = |name: &OsStr| variables.get(name).cloned();
         let words = entries(pid, "cmdline")?.into_iter().skip(1);
-        let words = Vec::from_iter(words.map(|it| String::from_utf8_lossy(&it).into_owned()));
-        let typed = parse(program, &words, &environment).map_err(|wrong| {
-            let why = wrong.mistake.message(program);
+        let words = Vec::from_iter(words.map(|word| String::from_utf8_lossy(&word).into_owned()));
+        let typed = parse(program, &words, &environment).map_err(|error| {
+            let why = error.mistake.message(program);
             anyhow!("cannot read the arguments of the daemon (process {pid}): {why}")
         })?;
         let Invocation { verb, given, .. } = settings::add_file_in(program, typed, &environment)?;
+
         let args = if let Verb::Daemon(args) = verb {
             *args
         } else if let Verb::Launch(args) = verb {
@@ -86,8 +88,9 @@ impl Running {
 /// Returns the environment of a process.
 pub(crate) fn variables_of(pid: u32) -> anyhow::Result<BTreeMap<OsString, OsString>> {
     let variables = entries(pid, "environ")?.into_iter().filter_map(|entry| {
-        let (name, value) = entry.split_at(entry.iter().position(|it| *it == b'=')?);
-        let [name, value] = [name, &value[1..]].map(|it| OsStr::from_bytes(it).to_owned());
+        let separator = entry.iter().position(|byte| *byte == b'=')?;
+        let name = OsStr::from_bytes(&entry[..separator]).to_owned();
+        let value = OsStr::from_bytes(&entry[separator + 1..]).to_owned();
         Some((name, value))
     });
     Ok(variables.collect())
@@ -98,7 +101,10 @@ fn entries(pid: u32, file: &str) -> anyhow::Result<Vec<Vec<u8>>> {
     let path = format!("/proc/{pid}/{file}");
     let bytes = std::fs::read(&path).with_context(|| format!("reading {path}"))?;
     let entries = bytes.strip_suffix(&[0]).unwrap_or(&bytes);
-    Ok(entries.split(|it| *it == 0).map(<[u8]>::to_vec).collect())
+    Ok(entries
+        .split(|byte| *byte == 0)
+        .map(<[u8]>::to_vec)
+        .collect())
 }
 
 /// Returns whether this is the daemon's primary passphrase. Only the daemon of our run directory is asked, because whoever
@@ -107,10 +113,11 @@ pub(crate) fn is_passphrase_of_daemon(password: Option<&Password>) -> Result<boo
     let salt = salt()?;
     let proof = password.map_or_else(String::new, |password| password.proof(&salt));
     let query = encode_form([("salt", salt.as_str()), ("proof", proof.as_str())]);
+
     let daemon = Endpoint::Unix(run_dir().join(api::SOCKET_NAME));
-    let answer = daemon.probe(&format!("/v1/passphrase?{query}"), TIMEOUT);
-    let answer = answer.context("asking the daemon")?;
+    let response = daemon.probe(&format!("/v1/passphrase?{query}"), TIMEOUT);
+    let response = response.context("asking the daemon")?;
     let found: PassphraseFound =
-        serde_json::from_str(&answer.body).context("invalid response from the daemon")?;
+        serde_json::from_str(&response.body).context("invalid response from the daemon")?;
     Ok(found.is_right)
 }

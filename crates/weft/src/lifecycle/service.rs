@@ -15,6 +15,7 @@ pub(crate) fn start(settings_file: &Path, has_drivers: bool) -> anyhow::Result<(
     if systemd::is_usable() && !systemd::has_service() && systemd::check_service().is_ok() {
         systemd::install_units()?;
     }
+
     if systemd::has_service() {
         systemd::enable_service(has_drivers)?;
         return systemd::start_service(has_drivers);
@@ -29,8 +30,9 @@ pub(crate) fn launch(settings_file: &Path) -> anyhow::Result<()> {
         .arg("launch")
         .arg("--config")
         .arg(settings_file)
-        // The lock of a takeover.
+        // During a takeover, the standard input holds its lock.
         .stdin(Stdio::inherit());
+
     // The variables of the operator's shell would override the file.
     let keys = settings::all_keys();
     for variable in keys
@@ -40,6 +42,7 @@ pub(crate) fn launch(settings_file: &Path) -> anyhow::Result<()> {
     {
         launch.env_remove(variable);
     }
+
     let launched = launch.output().context("launching Weft")?;
     if !launched.status.success() && Lock::holder(&state_dir()).is_none() {
         bail!(

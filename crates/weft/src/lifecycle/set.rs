@@ -21,11 +21,11 @@ use crate::cli::args::parse::{PEERS, variable};
 use crate::client::Client;
 use crate::config::settings::{self, Draft, Key};
 
-/// What has become of a change that is in the file.
+/// What effect a change has had, once it is in the file.
 enum Effect {
     Reloaded,
     NoDaemon,
-    /// With the settings that a reload cannot apply.
+    /// Holds the names of the settings that a reload cannot apply.
     NeedsRestart(String),
 }
 
@@ -37,7 +37,8 @@ pub(crate) fn set(client: &Client, name: Option<&str>, typed: &[String]) -> Outc
     let running = Running::find(program)?;
     let path = settings_path(program, running.as_ref(), &key)?;
 
-    let (former, had_file) = (Draft::open(&path)?, path.exists());
+    let former = Draft::open(&path)?;
+    let had_file = path.exists();
     let mut draft = former.clone();
     let directory = std::env::current_dir().context("finding the current directory")?;
     flags::copy(&mut draft, vec![(key.clone(), values)], &directory)?;
@@ -57,6 +58,7 @@ pub(crate) fn set(client: &Client, name: Option<&str>, typed: &[String]) -> Outc
             return Err(failure);
         }
     };
+
     hints::warn(consequence_for_network(program, &key, &draft).filter(|_| has_changed));
     hints::warn(dropped_projects(&former, &draft));
     report(client, &draft, &key, has_changed, &effect)
@@ -192,12 +194,13 @@ fn apply(client: &Client, is_running: bool) -> Result<Effect, Failure> {
         return Ok(Effect::Reloaded);
     };
     let message = failure.to_string();
-    let names = message
+    match message
         .lines()
-        .find_map(|line| line.split_once(RESTART_REQUIRED));
-    names
-        .map(|(_, names)| Effect::NeedsRestart(names.trim().to_owned()))
-        .ok_or(failure)
+        .find_map(|line| line.split_once(RESTART_REQUIRED))
+    {
+        Some((_, names)) => Ok(Effect::NeedsRestart(names.trim().to_owned())),
+        None => Err(failure),
+    }
 }
 
 fn report(

@@ -23,11 +23,12 @@ use crate::config::{plugin, proxy};
 use crate::weave_net;
 
 /// How long a daemon that hands its addresses over goes on running (docs/protocol/ipam.md 7).
-const FAREWELL: Duration = Duration::from_millis(500);
+const HANDOVER_DELAY: Duration = Duration::from_millis(500);
 
 pub(crate) fn stop(client: &Client) -> Outcome {
     need_root(client.program)?;
     weave_net::refuse_during_takeover()?;
+
     leave_docker(client);
     let stopped = end_daemon()?;
     if !stopped && weave_net::is_running() {
@@ -38,7 +39,8 @@ pub(crate) fn stop(client: &Client) -> Outcome {
         refuse_beside_another(client)?;
         eprintln!("{}", hints::nothing_to_stop(client.program));
     }
-    // Only now, because a daemon that is still starting would remove the mark.
+
+    // The stop is recorded only now, because a daemon that is still starting would remove the mark.
     if daemon::lifecycle::reset::has_state(&state_dir())
         && let Err(error) = daemon::base::restart::mark_user_stop(&state_dir())
     {
@@ -47,22 +49,27 @@ pub(crate) fn stop(client: &Client) -> Outcome {
             state_dir().display()
         )]);
     }
-    // A daemon that was killed could not.
+
+    // A daemon that was killed could not stop the forwarding itself.
     daemon::lifecycle::start::end_forwarding()?;
     client.say(&json!({ "stopped": stopped }), "")
 }
 
-/// What is cleared away behind a daemon would be taken from under one that has other directories.
+/// Fails if a daemon runs with other directories, because the clean-up would remove what that daemon uses.
 fn refuse_beside_another(client: &Client) -> Outcome {
-    diagnose::elsewhere(client.program).map_or(Ok(()), |found| Err(Failure::exit(1, found)))
+    match diagnose::elsewhere(client.program) {
+        Some(message) => Err(Failure::exit(1, message)),
+        None => Ok(()),
+    }
 }
 
-/// Takes the network back that Docker has of us, or says who is still on it (docs/protocol/docker.md D4). Whether the daemon
-/// answers.
+/// Removes Weft's network from Docker, or lists the containers that still use it (docs/protocol/docker.md D4). Returns whether
+/// the daemon responds.
 pub(super) fn leave_docker(client: &Client) -> bool {
     if Lock::holder(&state_dir()).is_none() {
         return false;
     }
+
     let Guests {
         containers,
         stopped,
@@ -73,9 +80,10 @@ pub(super) fn leave_docker(client: &Client) -> bool {
             eprintln!("{cause}; stopping it with a signal");
             return false;
         }
-        // Without an engine there is nothing to take back.
+        // Without Docker Engine there is no network to remove.
         Err(_) => return true,
     };
+
     if !containers.is_empty() {
         eprintln!("{}", hints::still_on_network(client.program, &containers));
     } else if !stopped.is_empty() {
@@ -87,17 +95,18 @@ pub(super) fn leave_docker(client: &Client) -> bool {
 pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
     need_root(client.program)?;
     if PodState::read() != PodState::Starting {
-        let wrong = "a reset would end this pod before it is complete: follow 'Reset a node' in Weft's Kubernetes guide, which uses the annotation weft/remove=true";
-        return Err(Failure::exit(1, wrong));
+        let message = "a reset would end this pod before it is complete: follow 'Reset a node' in Weft's Kubernetes guide, which uses the annotation weft/remove=true";
+        return Err(Failure::exit(1, message));
     }
     weave_net::refuse_during_takeover()?;
+
     let running = Lock::holder(&state_dir()).is_some();
     if !running {
         refuse_beside_another(client)?;
     }
     let remains = weave_router::Remains::find(client.program)?;
     if remains.is_running {
-        hand_over(client);
+        donate_addresses(client);
     } else if !running && !args.force {
         remains.refuse_unannounced_loss(client.program)?;
     }
@@ -105,24 +114,27 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
         let message = hints::reset_needs_force(client.program);
         return Err(Failure::exit(1, message));
     }
+
     let is_answering = leave_docker(client);
     if is_answering && has_name_clash(client) {
         // The addresses of this name are in use on the other machine.
         daemon::lifecycle::peer_name::renew(&state_dir())?;
         eprintln!("{}", hints::NAME_IS_GIVEN_UP);
     } else if is_answering {
-        hand_over(client);
+        donate_addresses(client);
     } else if running {
         eprintln!("WARNING: addresses not handed over: run 'rmpeer' on a remaining host");
     }
+
     end_daemon()?;
     remains.retire()?;
     let in_use = linux::container::libnetwork_veth::LibnetworkVeth::count_in_use().unwrap_or(0);
     hints::warn((in_use > 0).then(|| hints::slow_removal(client.program)));
     let mut failures = daemon::lifecycle::reset::reset(&state_dir(), &run_dir());
-    if let Err(error) = stay_away_at_boot(client.program) {
+    if let Err(error) = disable_start_at_boot(client.program) {
         failures.push(format!("{error:#}"));
     }
+
     if failures.is_empty() {
         return client.say(&json!({ "stopped": running }), "");
     }
@@ -130,7 +142,7 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
 }
 
 /// Disables the service. The scripts of Weave Net reset before they launch, so `weave reset` leaves it enabled.
-fn stay_away_at_boot(program: CalledAs) -> anyhow::Result<()> {
+fn disable_start_at_boot(program: CalledAs) -> anyhow::Result<()> {
     if !systemd::starts_at_boot() {
         return Ok(());
     }
@@ -155,24 +167,25 @@ fn has_name_clash(client: &Client) -> bool {
     })
 }
 
-/// Gives our addresses to another peer, and the word of it the time to leave this host. A reset goes
-/// on without: whoever is left can take them with `rmpeer`.
-fn hand_over(client: &Client) {
+/// Donates this peer's addresses to another peer, and waits for the gossip to leave this host. A reset continues if this fails,
+/// because a remaining peer can take the addresses with `rmpeer`.
+fn donate_addresses(client: &Client) {
     match client
         .waiting("a peer to take over this host's addresses")
         .call("DELETE", "/peer", None, None)
     {
-        Ok(_) => std::thread::sleep(FAREWELL),
+        Ok(_) => std::thread::sleep(HANDOVER_DELAY),
         Err(failure) => eprintln!("WARNING: addresses not handed over: {failure}"),
     }
+
     let Ok(Report { router, ipam, .. }) = client.get_json("/report") else {
         return;
     };
     let ring = ipam.and_then(|ipam| ipam.entries).unwrap_or_default();
-    let (left, others): (Vec<_>, Vec<_>) = ring.iter().partition(|entry| entry.peer == router.name);
+    let (own, others): (Vec<_>, Vec<_>) = ring.iter().partition(|entry| entry.peer == router.name);
     // The last host of a network has nobody to give them to.
-    if !left.is_empty() && !others.is_empty() {
-        let count = left.iter().map(|entry| u64::from(entry.size)).sum();
+    if !own.is_empty() && !others.is_empty() {
+        let count = own.iter().map(|entry| u64::from(entry.size)).sum();
         eprintln!(
             "{}",
             hints::not_handed_over(client.program, count, &router.name)
@@ -180,11 +193,12 @@ fn hand_over(client: &Client) {
     }
 }
 
-/// Ends supervisor and daemon and waits until they are gone; whether there was one.
+/// Stops the supervisor and the daemon, and waits until they have exited. Returns whether either was running.
 pub(crate) fn end_daemon() -> Result<bool, Failure> {
     let mut found = Lock::holder(&state_dir()).is_some();
     systemd::stop_service()?;
-    // The supervisor first: it ends its daemon, and would start another one.
+
+    // The supervisor comes first: it stops its daemon, and would otherwise start another one.
     if let Some(pid) = Lock::holder_named(&run_dir(), SUPERVISOR_LOCK) {
         found = true;
         end_process(pid).map_err(anyhow::Error::from)?;
@@ -193,6 +207,7 @@ pub(crate) fn end_daemon() -> Result<bool, Failure> {
         found = true;
         end_process(pid).map_err(anyhow::Error::from)?;
     }
+
     daemon::base::restart::forget_launch(&run_dir());
     plugin::remove_stale_sockets();
     proxy::remove_stale_socket();

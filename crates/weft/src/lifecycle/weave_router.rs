@@ -21,6 +21,7 @@ pub(super) fn stop(program: CalledAs) -> anyhow::Result<bool> {
         );
         return Ok(false);
     }
+
     let name = weave_net::container_name();
     let router = Router::of_name(&engine::address(), &name)?.filter(is_running);
     let Some(router) = router else {
@@ -41,16 +42,17 @@ fn is_running(router: &Router) -> bool {
 }
 
 fn stop_container(router: &Router) -> anyhow::Result<()> {
-    // A router that stops removes its IPsec state but leaves its flows, which would then send in clear.
+    // A router that stops removes its IPsec state but leaves its flows, which would then send plaintext.
     if router.variable("WEAVE_PASSWORD").is_some()
         && let Some(switch) = Switch::find(DEFAULT_BRIDGE, DEFAULT_DATAPATH)?
     {
         switch.set_tunnels_up(false)?;
     }
-    router
-        .container
-        .iter()
-        .try_for_each(|container| container.stop().map(drop))
+
+    if let Some(container) = &router.container {
+        container.stop()?;
+    }
+    Ok(())
 }
 
 /// What a reset has to retire of Weave Net, so that the next launch starts afresh.
@@ -64,7 +66,8 @@ pub(super) struct Remains {
 impl Remains {
     /// Fails if a router runs that this command may not stop, because a reset would take its bridge away.
     pub(super) fn find(program: CalledAs) -> anyhow::Result<Self> {
-        let (engine, container) = (engine::address(), weave_net::container_name());
+        let engine = engine::address();
+        let container = weave_net::container_name();
         let database = database::find(&Search {
             engine: Some(&engine),
             container: &container,
@@ -110,14 +113,15 @@ impl Remains {
             if let Some(unit) = units::own().filter(Unit::needs_drop_in_for_launch) {
                 units::adapt(&[unit.name], &unit.container, Starter::Launch)?;
             }
-            router
-                .container
-                .iter()
-                .try_for_each(|container| container.disable_restart().map(drop))?;
+            if let Some(container) = &router.container {
+                container.disable_restart()?;
+            }
             stop_container(router)?;
         }
-        self.database
-            .iter()
-            .try_for_each(|found| database::supersede(found.path()))
+
+        if let Some(found) = &self.database {
+            database::supersede(found.path())?;
+        }
+        Ok(())
     }
 }

@@ -32,7 +32,7 @@ use crate::lifecycle::running::{Running, is_passphrase_of_daemon, variables_of};
 
 /// How long an agent keeps the host locked for a command that has gone silent.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(900);
-/// How long a host waits for its connections to return before the next host is changed, and how often it looks.
+/// How long a host waits for its connections to return before the next host is changed, and how often it checks.
 const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_POLL: Duration = Duration::from_millis(50);
 /// How often a daemon is asked to renew its connections.
@@ -74,10 +74,11 @@ pub(crate) fn serve(client: &Client) -> Outcome {
     let mut agent: Option<Agent<'_>> = None;
     print(&format!("{GREETING}\n"))?;
     loop {
-        let is_locked = agent.as_ref().is_some_and(|it| it.lock.is_some());
+        let is_locked = agent.as_ref().is_some_and(|agent| agent.lock.is_some());
         let Some(line) = lines.read(is_locked.then(|| clock::now() + IDLE_TIMEOUT))? else {
             return Ok(());
         };
+
         // The parser's error could quote the passphrase.
         let response = match (serde_json::from_slice(&line), &mut agent) {
             (Ok(Request::Survey { salt }), None) => {
@@ -91,7 +92,7 @@ pub(crate) fn serve(client: &Client) -> Outcome {
         };
         print(&format!(
             "{}\n",
-            json!(response.map_err(|it| it.in_one_line()))
+            json!(response.map_err(|failure| failure.in_one_line()))
         ))?;
     }
 }
@@ -110,6 +111,7 @@ impl<'a> Agent<'a> {
             )
             .into());
         }
+
         let (file, secondary_file) = running.password_file().zip(running.secondary_file())
             .context("its daemon has no passphrase file to read again: run 'weft init --password-file FILE' there")?;
         for path in [&file, &secondary_file] {
@@ -119,20 +121,23 @@ impl<'a> Agent<'a> {
             access(target.with_file_name(""), Access::WRITE_OK)
                 .with_context(|| format!("cannot replace {path}"))?;
         }
+
         let pair = read_pair(&file, &secondary_file)?;
         if !pair
             .iter()
-            .any(|it| is_passphrase_of_daemon(Some(&it.0)).unwrap_or(false))
+            .any(|secret| is_passphrase_of_daemon(Some(&secret.0)).unwrap_or(false))
         {
             return Err(anyhow!("its daemon does not use the passphrase in {file}: restore that file, or run 'weft reload' there").into());
         }
+
         let exposed = peers::exposed(&running)?;
-        if ssh_server_address().is_some_and(|it| exposed.contains(&it)) {
+        if ssh_server_address().is_some_and(|address| exposed.contains(&address)) {
             return Err(anyhow!(super::THROUGH_NETWORK).into());
         }
+
         let fingerprints = Pair {
             primary: pair.primary.0.proof(&salt),
-            secondary: pair.secondary.as_ref().map(|it| it.0.proof(&salt)),
+            secondary: pair.secondary.as_ref().map(|secret| secret.0.proof(&salt)),
         };
         let survey = peers::survey(status, file.clone(), fingerprints, exposed);
         let agent = Self {
@@ -150,7 +155,8 @@ impl<'a> Agent<'a> {
     fn answer(&mut self, request: Request) -> Result<Value, Failure> {
         match request {
             Request::Begin { leaving } => {
-                (self.lock, self.leaving) = (Some(settings::lock()?), leaving);
+                self.lock = Some(settings::lock()?);
+                self.leaving = leaving;
                 self.refuse_changed_files()?;
             }
             _ if self.lock.is_none() => return Err(anyhow!("the change has not begun").into()),
@@ -162,7 +168,7 @@ impl<'a> Agent<'a> {
             Request::Promote { fingerprint } => {
                 self.change_to(
                     self.find(&fingerprint)
-                        .and_then(|it| self.pair.promoted(it)),
+                        .and_then(|secret| self.pair.promoted(secret)),
                 )?;
             }
             Request::Finish { fingerprint } => {
@@ -172,7 +178,7 @@ impl<'a> Agent<'a> {
                 }
                 self.change_to(
                     self.find(&fingerprint)
-                        .and_then(|it| self.pair.finished(it)),
+                        .and_then(|secret| self.pair.finished(secret)),
                 )?;
             }
             Request::Reachable => {
@@ -188,7 +194,7 @@ impl<'a> Agent<'a> {
     fn find(&self, fingerprint: &str) -> Option<&Secret> {
         self.pair
             .iter()
-            .find(|it| it.0.proof(&self.salt) == fingerprint)
+            .find(|secret| secret.0.proof(&self.salt) == fingerprint)
     }
 
     fn refuse_changed_files(&self) -> Outcome {
@@ -203,6 +209,7 @@ impl<'a> Agent<'a> {
         let next = next.context("it has missed the round before")?;
         self.refuse_changed_files()?;
         let neighbours = self.neighbours()?;
+
         self.write(&next)?;
         self.pair = next;
         hand_over(self.client, None).map_err(|failure| {
@@ -216,6 +223,7 @@ impl<'a> Agent<'a> {
                     .trim_start_matches("weft: ")
             )
         })?;
+
         let status: Status = self.client.get_json("/v1/status")?;
         if !is_passphrase_of_daemon(Some(&self.pair.primary.0))?
             || status.secondary_passphrase.is_some() != self.pair.secondary.is_some()
@@ -225,7 +233,7 @@ impl<'a> Agent<'a> {
         self.wait_for(&neighbours)
     }
 
-    /// Has the daemon replace its old connections without loss, before the removal of their passphrase would end them.
+    /// Makes the daemon replace its old connections without loss, before the removal of their passphrase would end them.
     fn renew_connections(&self) -> Outcome {
         let neighbours = self.neighbours()?;
         for _ in 0..RENEWAL_PASSES {
@@ -250,11 +258,13 @@ impl<'a> Agent<'a> {
     }
 
     fn write(&self, next: &Pair<Secret>) -> anyhow::Result<()> {
-        let (file, secondary_file) = (Path::new(&self.file), Path::new(&self.secondary_file));
+        let file = Path::new(&self.file);
+        let secondary_file = Path::new(&self.secondary_file);
         let is_swap = next.primary != self.pair.primary;
         if is_swap && files::exchange(file, secondary_file, 0o600).is_ok() {
             return Ok(());
         }
+
         // In this order, a crash during a swap leaves the passphrase that all other hosts still have.
         match &next.secondary {
             Some(secondary) => write_file(secondary_file, &secondary.0)?,
@@ -276,10 +286,10 @@ impl<'a> Agent<'a> {
             .get_json::<Status>("/v1/status")?
             .connections
             .into_iter();
-        let working = connections.filter(|it| it.state == "established" && !it.on_demand);
+        let working = connections.filter(|link| link.state == "established" && !link.on_demand);
         Ok(working
-            .filter_map(|it| it.name)
-            .filter(|it| !self.leaving.contains(it))
+            .filter_map(|link| link.name)
+            .filter(|name| !self.leaving.contains(name))
             .collect())
     }
 }
@@ -290,11 +300,13 @@ fn ssh_server_address() -> Option<IpAddr> {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         status
             .lines()
-            .find_map(|it| it.strip_prefix("PPid:")?.trim().parse().ok())
+            .find_map(|line| line.strip_prefix("PPid:")?.trim().parse().ok())
     };
     let mut processes = std::iter::successors(Some(std::process::id()), parent).take(ANCESTORS_MAX);
     let session =
         processes.find_map(|pid| variables_of(pid).ok()?.remove(OsStr::new(SSH_CONNECTION)))?;
+
+    // The fields are the client's address and port, and the server's address and port.
     session.to_str()?.split(' ').nth(2)?.parse().ok()
 }
 

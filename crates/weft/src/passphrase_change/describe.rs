@@ -18,7 +18,11 @@ pub(super) fn hosts(count: usize) -> String {
 
 pub(super) fn plan(members: &[Member], plan: &Plan, missed: &[Missed]) -> String {
     let mut text = format!("The new passphrase goes to {}:\n", hosts(members.len()));
-    let width = members.iter().map(|it| it.label().len()).max().unwrap_or(0);
+    let width = members
+        .iter()
+        .map(|member| member.label().len())
+        .max()
+        .unwrap_or(0);
     for member in members {
         let _ = writeln!(
             text,
@@ -27,6 +31,7 @@ pub(super) fn plan(members: &[Member], plan: &Plan, missed: &[Missed]) -> String
             member.survey.peer
         );
     }
+
     if let Some(expelled) = &plan.expelled {
         let _ = writeln!(
             text,
@@ -43,7 +48,7 @@ pub(super) fn plan(members: &[Member], plan: &Plan, missed: &[Missed]) -> String
 fn list(missed: &[Missed]) -> String {
     let lines = missed
         .iter()
-        .map(|it| ["  ", &it.host, ": ", &it.reason, "\n"].concat());
+        .map(|missed| ["  ", &missed.host, ": ", &missed.reason, "\n"].concat());
     lines.collect()
 }
 
@@ -56,27 +61,33 @@ pub(super) fn remedy(
 ) -> Option<(String, String)> {
     let source = members
         .iter()
-        .find(|it| it.destination.is_some())
+        .find(|member| member.destination.is_some())
         .or_else(|| members.first())?;
     let host = source
         .destination
         .as_ref()
         .unwrap_or(&source.survey.peer.nickname);
+
     // The hosts that were left out may be connected to each other, or to the expelled one.
     let mut command = copy_passphrase(program, host, &source.survey.file) + " --force";
     if plan.expelled.is_some() {
         // The expelled host may be their only configured peer.
-        let seen = || members.iter().flat_map(|it| &it.survey.neighbours);
+        let seen = || members.iter().flat_map(|member| &member.survey.neighbours);
         let addresses = members
             .iter()
-            .filter_map(|member| seen().find(|it| it.0 == member.survey.peer.name));
-        let addresses = Vec::from_iter(addresses.take(PEERS_SHOWN).map(|it| format!(" {}", it.1)));
+            .filter_map(|member| seen().find(|(name, _)| *name == member.survey.peer.name));
+        let addresses = Vec::from_iter(
+            addresses
+                .take(PEERS_SHOWN)
+                .map(|(_, address)| format!(" {address}")),
+        );
         command += &if addresses.is_empty() {
             " ADDRESS_OF_A_REMAINING_HOST".to_owned()
         } else {
             addresses.concat()
         };
     }
+
     let text = format!(
         "These hosts do not have it:\n{}To let one of them back in, run '{program} invite' on a host that has it.\n",
         list(missed)
@@ -90,12 +101,12 @@ pub(super) fn trusted(members: &[Member], plan: &Plan) -> Option<String> {
         subnet.parse::<Cidr>().is_ok_and(|subnet| {
             plan.expelled_addresses
                 .iter()
-                .any(|it| subnet.contains(*it))
+                .any(|address| subnet.contains(*address))
         })
     };
     let trusting = members
         .iter()
-        .filter(|it| it.survey.trusted_subnets.iter().any(has_expelled));
+        .filter(|member| member.survey.trusted_subnets.iter().any(has_expelled));
     let trusting = Vec::from_iter(trusting.map(Member::label));
     (!trusting.is_empty()).then(|| {
         format!("the expelled host is in the trusted-subnets of {}, where traffic is not encrypted: change that setting, and restart Weft there", trusting.join(", "))

@@ -36,9 +36,13 @@ impl Lines {
     ) -> anyhow::Result<Option<Zeroizing<Vec<u8>>>> {
         let mut searched = 0;
         loop {
-            if let Some(at) = self.buffer[searched..].iter().position(|it| *it == b'\n') {
-                let line = Zeroizing::new(self.buffer[..searched + at].to_vec());
-                self.buffer.drain(..=searched + at);
+            if let Some(offset) = self.buffer[searched..]
+                .iter()
+                .position(|byte| *byte == b'\n')
+            {
+                let end = searched + offset;
+                let line = Zeroizing::new(self.buffer[..end].to_vec());
+                self.buffer.drain(..=end);
                 return Ok(Some(line));
             }
             searched = self.buffer.len();
@@ -46,16 +50,19 @@ impl Lines {
                 searched <= LINE_BYTES_MAX,
                 "a line is longer than {LINE_BYTES_MAX} bytes"
             );
-            let left = deadline.map(|it| it.saturating_duration_since(clock::now()));
-            let timeout = left.map(Timespec::try_from).transpose()?;
+
+            let time_left =
+                deadline.map(|deadline| deadline.saturating_duration_since(clock::now()));
+            let timeout = time_left.map(Timespec::try_from).transpose()?;
             let ready = poll(
                 &mut [PollFd::new(&self.pipe, PollFlags::IN)],
                 timeout.as_ref(),
             )?;
             ensure!(
-                ready > 0 && left.is_none_or(|it| !it.is_zero()),
+                ready > 0 && time_left.is_none_or(|time_left| !time_left.is_zero()),
                 "timed out"
             );
+
             let mut chunk = Zeroizing::new([0; CHUNK_BYTES]);
             match self.pipe.read(&mut *chunk)? {
                 0 => return Ok(None),

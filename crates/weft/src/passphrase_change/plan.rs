@@ -52,56 +52,68 @@ impl Plan {
                 );
             }
         }
+
         let by_name = |list: fn(&Survey) -> &Vec<Peer>| {
             let mut peers = BTreeMap::new();
-            for peer in members.iter().flat_map(|it| list(&it.survey)) {
+            for peer in members.iter().flat_map(|member| list(&member.survey)) {
                 peers.entry(&peer.name).or_insert(peer);
             }
             peers
         };
-        let (reachable, mut absent) = (by_name(|it| &it.reachable), by_name(|it| &it.absent));
+        let reachable = by_name(|survey| &survey.reachable);
+        let mut absent = by_name(|survey| &survey.absent);
         absent.retain(|name, _| !reachable.contains_key(name));
+
         let known = members
             .iter()
-            .map(|it| &it.survey.peer)
+            .map(|member| &member.survey.peer)
             .chain(reachable.values().chain(absent.values()).copied());
         let expelled = expelled.map(|text| find(known, text)).transpose()?;
-        let is_expelled = |name: &String| expelled.as_ref().is_some_and(|it| it.name == *name);
-        let seen = members.iter().flat_map(|it| &it.survey.neighbours);
-        let seen = BTreeSet::from_iter(seen.filter(|it| is_expelled(&it.0)).map(|it| it.1));
+        let is_expelled = |name: &String| expelled.as_ref().is_some_and(|peer| peer.name == *name);
+        let neighbours = members.iter().flat_map(|member| &member.survey.neighbours);
+        let expelled_addresses = BTreeSet::from_iter(
+            neighbours
+                .filter(|(name, _)| is_expelled(name))
+                .map(|(_, address)| *address),
+        );
         if let Some(expelled) = &expelled {
-            refuse_expelled_member(members, expelled, &seen)?;
+            refuse_expelled_member(members, expelled, &expelled_addresses)?;
             ensure!(
-                !members.iter().any(|it| it.survey.fingerprints.has(new)),
+                !members
+                    .iter()
+                    .any(|member| member.survey.fingerprints.has(new)),
                 "the hosts already have that passphrase, so {expelled} may know it: give another, or leave out --password-file"
             );
         }
+
         let others = |peers: &BTreeMap<&String, &Peer>| {
             let others = peers
                 .values()
-                .filter(|it| !names.contains_key(&it.name) && !is_expelled(&it.name));
-            others.map(|it| (*it).clone()).collect()
+                .filter(|peer| !names.contains_key(&peer.name) && !is_expelled(&peer.name));
+            others.map(|peer| (*peer).clone()).collect()
         };
-        let pairs = Vec::from_iter(members.iter().map(|it| &it.survey.fingerprints));
-        let common = common(&pairs, new).map_err(|odd| different_passphrases(members, &odd))?;
+        let pairs = Vec::from_iter(members.iter().map(|member| &member.survey.fingerprints));
+        let common =
+            common(&pairs, new).map_err(|lacking| different_passphrases(members, &lacking))?;
         Ok(Self {
             common,
             unnamed: others(&reachable),
             absent: others(&absent),
             expelled,
-            expelled_addresses: seen.into_iter().collect(),
+            expelled_addresses: expelled_addresses.into_iter().collect(),
         })
     }
 }
 
 /// Finds a peer by its name, or else by a nickname that only one has. Peers choose their nicknames.
 fn find<'a>(known: impl Iterator<Item = &'a Peer>, text: &str) -> anyhow::Result<Peer> {
-    let name = text.parse::<wire::PeerName>().map(|it| it.to_string());
-    let matches = known.filter(|it| {
+    let name = text.parse::<wire::PeerName>().map(|name| name.to_string());
+    let matches = known.filter(|peer| {
         name.as_ref()
-            .map_or(it.nickname == text, |name| it.name == *name)
+            .map_or(peer.nickname == text, |name| peer.name == *name)
     });
-    let matches = BTreeMap::from_iter(matches.map(|it| (&it.name, it)));
+    let matches = BTreeMap::from_iter(matches.map(|peer| (&peer.name, peer)));
+
     match Vec::from_iter(matches.into_values())[..] {
         [peer] => Ok(peer.clone()),
         [] => bail!(
@@ -117,20 +129,24 @@ fn find<'a>(known: impl Iterator<Item = &'a Peer>, text: &str) -> anyhow::Result
     }
 }
 
-/// The expelled host may lie about its name, so its address counts too.
+/// Fails if a member is the expelled peer. That host may lie about its name, so its address counts too.
 fn refuse_expelled_member(
     members: &[Member],
     expelled: &Peer,
     addresses: &BTreeSet<IpAddr>,
 ) -> anyhow::Result<()> {
     for member in members {
-        let is_it = member.survey.peer.name == expelled.name;
+        let is_expelled = member.survey.peer.name == expelled.name;
         ensure!(
-            !is_it || member.destination.is_some(),
+            !is_expelled || member.destination.is_some(),
             "this host is {expelled}: run the command on a host that stays"
         );
         ensure!(
-            !is_it && !member.addresses.iter().any(|it| addresses.contains(it)),
+            !is_expelled
+                && !member
+                    .addresses
+                    .iter()
+                    .any(|address| addresses.contains(address)),
             "{} is the expelled peer {expelled}, or has its address: leave it out of the hosts that get the new passphrase",
             member.label()
         );
@@ -141,13 +157,15 @@ fn refuse_expelled_member(
 /// Returns the passphrase that all hosts must make their primary before round 1, if their primaries differ. The error has the
 /// positions of the hosts that lack the most common passphrase.
 fn common<T: Clone + Ord>(pairs: &[&Pair<T>], new: &T) -> Result<Option<T>, Vec<usize>> {
-    let primaries = BTreeSet::from_iter(pairs.iter().map(|it| &it.primary));
-    let count = |has: &dyn Fn(&Pair<T>) -> bool| pairs.iter().filter(|it| has(it)).count();
-    let rank = |it: &&&T| {
+    let primaries = BTreeSet::from_iter(pairs.iter().map(|pair| &pair.primary));
+    let count = |has: &dyn Fn(&Pair<T>) -> bool| pairs.iter().filter(|pair| has(pair)).count();
+
+    // Prefer the passphrase that most hosts have, then the new one, then the one that is the primary on most hosts.
+    let rank = |candidate: &&&T| {
         (
-            count(&|pair| pair.has(it)),
-            **it == new,
-            count(&|pair| pair.primary == ***it),
+            count(&|pair| pair.has(candidate)),
+            **candidate == new,
+            count(&|pair| pair.primary == ***candidate),
         )
     };
     let Some(best) = primaries
@@ -157,16 +175,17 @@ fn common<T: Clone + Ord>(pairs: &[&Pair<T>], new: &T) -> Result<Option<T>, Vec<
     else {
         return Ok(None);
     };
-    let odd = Vec::from_iter((0..pairs.len()).filter(|at| !pairs[*at].has(best)));
-    if odd.is_empty() {
+
+    let lacking = Vec::from_iter((0..pairs.len()).filter(|index| !pairs[*index].has(best)));
+    if lacking.is_empty() {
         Ok(Some((*best).clone()))
     } else {
-        Err(odd)
+        Err(lacking)
     }
 }
 
-fn different_passphrases(members: &[Member], odd: &[usize]) -> anyhow::Error {
-    let labels = Vec::from_iter(odd.iter().map(|at| members[*at].label()));
+fn different_passphrases(members: &[Member], lacking: &[usize]) -> anyhow::Error {
+    let labels = Vec::from_iter(lacking.iter().map(|index| members[*index].label()));
     anyhow::anyhow!(
         "the passphrase of {} is not that of the other hosts: leave out a host of another network; bring back a host that missed a change with 'weft invite'",
         labels.join(", ")

@@ -63,7 +63,7 @@ impl Survey {
             .chain(&mut self.reachable)
             .chain(&mut self.absent);
         for text in peers
-            .flat_map(|it| [&mut it.name, &mut it.nickname])
+            .flat_map(|peer| [&mut peer.name, &mut peer.nickname])
             .chain([&mut self.file])
         {
             *text = printable(text);
@@ -85,7 +85,7 @@ impl<T: Clone + PartialEq> Pair<T> {
     }
 
     pub(super) fn has(&self, wanted: &T) -> bool {
-        self.iter().any(|it| it == wanted)
+        self.iter().any(|passphrase| passphrase == wanted)
     }
 
     /// Round 1. It overwrites a secondary passphrase that an interrupted change has left.

@@ -13,7 +13,7 @@ use super::plan::{Member, Plan};
 use super::protocol::Request;
 use super::session::Session;
 
-/// A round changes at most this share of the hosts at once, and at least one host.
+/// A round changes the hosts in batches. The size of a batch is the number of hosts divided by this, and at least one.
 const BATCHES: usize = 10;
 /// How long the hosts may take to find each other after the last round, and how often that is checked.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,23 +32,28 @@ impl Rounds<'_> {
     /// Gives all members the new passphrase, and only that.
     pub(super) fn change(&mut self, new: &Password, salt: &str) -> anyhow::Result<()> {
         let leaving = self.plan.expelled.iter().chain(&self.plan.unnamed);
-        let leaving = leaving.map(|it| it.name.clone()).collect();
+        let leaving = leaving.map(|peer| peer.name.clone()).collect();
         self.ask_all(&Request::Begin { leaving }, None)?;
         self.refuse_newcomers()?;
+
         if let Some(fingerprint) = self.plan.common.clone() {
             self.ask_all(
                 &Request::Promote { fingerprint },
                 Some("completing the interrupted round"),
             )?;
         }
+
         let mut add = Request::Add {
             passphrase: new.expose().to_owned(),
         };
         let added = self.ask_all(&add, Some("round 1 of 3, add the new passphrase"));
+
+        // Wipe the request's copy of the passphrase, even if the round has failed.
         if let Request::Add { passphrase } = &mut add {
             passphrase.zeroize();
         }
         added?;
+
         let fingerprint = new.proof(salt);
         self.ask_all(
             &Request::Promote {
@@ -56,6 +61,7 @@ impl Rounds<'_> {
             },
             Some("round 2 of 3, switch to it"),
         )?;
+
         self.refuse_newcomers()?;
         self.ask_all(
             &Request::Finish { fingerprint },
@@ -69,12 +75,13 @@ impl Rounds<'_> {
         let planned = || {
             self.members
                 .iter()
-                .map(|it| &it.survey.peer)
+                .map(|member| &member.survey.peer)
                 .chain(&self.plan.expelled)
         };
+        let is_planned = |peer: &Peer| planned().any(|known| known.name == peer.name);
         match reachable
             .iter()
-            .find(|peer| !self.is_forced && !planned().any(|it| it.name == peer.name))
+            .find(|peer| !self.is_forced && !is_planned(peer))
         {
             Some(peer) => bail!(
                 "the peer {} has connected meanwhile, and would be locked out: name it too",
@@ -92,12 +99,13 @@ impl Rounds<'_> {
 
     /// Waits until the first member reaches all members that it reached before, and no longer the expelled peer.
     pub(super) fn verify(&mut self) -> anyhow::Result<()> {
-        let (first, deadline) = (&self.members[0], clock::now() + SETTLE_TIMEOUT);
+        let first = &self.members[0];
+        let deadline = clock::now() + SETTLE_TIMEOUT;
         loop {
-            let reachable = Vec::from_iter(self.reachable()?.into_iter().map(|it| it.name));
-            let lost = self.members.iter().filter(|it| {
-                let name = &it.survey.peer.name;
-                first.survey.reachable.iter().any(|it| it.name == *name)
+            let reachable = Vec::from_iter(self.reachable()?.into_iter().map(|peer| peer.name));
+            let lost = self.members.iter().filter(|member| {
+                let name = &member.survey.peer.name;
+                first.survey.reachable.iter().any(|peer| peer.name == *name)
                     && !reachable.contains(name)
             });
             let lost = Vec::from_iter(lost.map(Member::label));
@@ -105,7 +113,8 @@ impl Rounds<'_> {
                 .plan
                 .expelled
                 .as_ref()
-                .filter(|it| reachable.contains(&it.name));
+                .filter(|peer| reachable.contains(&peer.name));
+
             match staying {
                 None if lost.is_empty() => return Ok(()),
                 _ if clock::now() < deadline => std::thread::sleep(SETTLE_POLL),
@@ -121,7 +130,7 @@ impl Rounds<'_> {
         }
     }
 
-    /// Has all members stop dialling the expelled peer, and the first take its addresses. Returns their number.
+    /// Makes all members stop dialling the expelled peer, and the first take over its addresses. Returns their number.
     pub(super) fn remove(&mut self, name: &str) -> anyhow::Result<u64> {
         let addresses = self.plan.expelled_addresses.clone();
         self.ask_all(&Request::Forget { addresses }, None)?;
@@ -133,12 +142,15 @@ impl Rounds<'_> {
 
     /// Sends a request to all members, and stops at the first that fails. Progress is shown under the `title`.
     fn ask_all(&mut self, request: &Request, title: Option<&str>) -> anyhow::Result<()> {
-        let (count, mut done) = (self.members.len(), 0);
+        let count = self.members.len();
+        let mut done = 0;
         let size = (count / BATCHES).max(1);
         let failed = |member: &Member| match title {
             Some(title) => format!("{title}: {}", member.label()),
             None => member.label().to_owned(),
         };
+
+        // The hosts of a batch work concurrently: all get the request before any response is read.
         for (members, sessions) in self
             .members
             .chunks(size)

@@ -22,7 +22,7 @@ const EXIT_POLL: Duration = Duration::from_millis(2);
 /// How much of a command's standard error is kept.
 const ERROR_BYTES_MAX: u64 = 16 << 10;
 
-/// The starts of lines that ssh also prints when all goes well.
+/// The prefixes of lines that ssh also prints when all goes well.
 const SSH_REMARKS: [&str; 5] = [
     "Authenticated to ",
     "Bytes per second: ",
@@ -60,6 +60,8 @@ impl Session {
             output: Lines::new(output.into()),
             errors: collect(errors)?,
         };
+
+        // A login shell may print other lines before the greeting.
         let deadline = clock::now() + TIMEOUT;
         let mut last_output = None;
         while let Some(line) = session.output.read(Some(deadline))? {
@@ -93,7 +95,8 @@ impl Session {
     }
 
     pub(super) fn ask<A: DeserializeOwned>(&mut self, request: &Request) -> anyhow::Result<A> {
-        self.send(request).and_then(|()| self.receive())
+        self.send(request)?;
+        self.receive()
     }
 
     fn error_text(&self) -> String {
@@ -129,7 +132,8 @@ impl Drop for Session {
         while matches!(self.child.try_wait(), Ok(None)) && clock::now() < deadline {
             std::thread::sleep(EXIT_POLL);
         }
-        // It has usually exited.
+
+        // These calls may fail, because the command has usually exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }

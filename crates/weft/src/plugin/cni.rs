@@ -29,6 +29,7 @@ pub(super) fn run(role: Role) -> ExitCode {
     } else {
         stdio::read_bounded(stdin)
     };
+
     let outcome = match &input {
         Ok(input) => serve(role, input),
         Err(error) => Err(Error::new(
@@ -46,19 +47,28 @@ fn serve(role: Role, input: &[u8]) -> Result<Option<Value>, Error> {
         .delegate
         .as_deref()
         .map(|name| Delegate { name, input });
-    let forward = |command| delegate.iter().try_for_each(|it| it.run(command).map(drop));
+    let forward = |command| match &delegate {
+        Some(delegate) => delegate.run(command).map(drop),
+        None => Ok(()),
+    };
+
     match call.operation {
         Operation::Version(report) => return Ok(Some(report)),
         Operation::Add(add) => return self::add(role, &add, delegate.as_ref()).map(Some),
         Operation::Delete(id) => {
             // The other plugin must not reuse the address before the interface is gone.
-            id.iter().try_for_each(|id| delete(role, id))?;
+            if let Some(id) = &id {
+                delete(role, id)?;
+            }
             match delegate.as_ref().map(Delegate::find) {
                 Some(Err(missing)) => eprintln!("weft: {}", missing.message),
                 Some(Ok(_)) | None => forward("DEL")?,
             }
         }
-        Operation::Check(check) => self::check(role, &check).and_then(|()| forward("CHECK"))?,
+        Operation::Check(check) => {
+            self::check(role, &check)?;
+            forward("CHECK")?;
+        }
         Operation::Status => {
             daemon::ready().map_err(|error| Error::new(Code::NotAvailable, error.to_string()))?;
             forward("STATUS")?;
@@ -79,6 +89,7 @@ fn add(role: Role, add: &Add, delegate: Option<&Delegate<'_>>) -> Result<Value, 
         // The caller may isolate its container by other means.
         Role::Ipam => open(&add.netns).ok(),
     };
+
     let attach = |delegated: Option<&Assignment>| {
         let default_subnet = add.needs_default_subnet().then(daemon::default_subnet);
         let default_subnet = default_subnet.transpose().map_err(failed(NOT_ALLOCATED))?;
@@ -89,12 +100,14 @@ fn add(role: Role, add: &Add, delegate: Option<&Delegate<'_>>) -> Result<Value, 
     let Some(delegate) = delegate else {
         return attach(None);
     };
+
     // `host-local` refuses a repeated ADD, and the DEL after that would release an address that is in use.
     let existing =
         daemon::check(&add.id, netns.as_ref(), Wait::ForStart).map_err(failed(NOT_ALLOCATED))?;
     if let Some(assignment) = Assignment::of_existing(existing) {
         return attach(Some(&assignment));
     }
+
     let assignment = delegate
         .run("ADD")
         .and_then(|output| Assignment::of_delegate(delegate.name, &output));
@@ -127,7 +140,7 @@ fn check(role: Role, check: &Check) -> Result<(), Error> {
         }
         // The network plugin that has called this one compares the addresses with its interface.
         (Err(daemon::Error::NotRunning(_) | daemon::Error::Temporary(_)), None) => return Ok(()),
-        (answer, _) => answer,
+        (response, _) => response,
     };
     check.compare(&checked.map_err(failed("unable to check the container"))?)
 }
@@ -139,6 +152,7 @@ fn collect_garbage(request: GcRequest, delegate: Option<Delegate<'_>>) -> Result
         let message = format!("{NOT_RELEASED}: {}", collected.errors.join("; "));
         return Err(Error::new(Code::Other, message));
     }
+
     let Some(Delegate { name, input }) = delegate else {
         return Ok(());
     };

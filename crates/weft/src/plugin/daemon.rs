@@ -26,7 +26,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 
 /// The daemon may hold back its response for as long as it lives.
-const CLIENT: Client = Client::new(CalledAs::Weft, argv0::ORIGINAL, false).waiting("the daemon");
+const CLIENT: Client = Client::new(CalledAs::Weft, argv0::WEAVE_NET, false).waiting("the daemon");
 
 /// Why a request failed, with a message that names the cause and the fix.
 #[derive(Debug, thiserror::Error)]
@@ -61,6 +61,7 @@ pub(super) fn add(request: &AddRequest, netns: Option<&Netns>) -> Result<Endpoin
         netns_inode: netns.map(|netns| netns.identity().inode()),
         ..request.clone()
     };
+
     let send = |request: &AddRequest| post("/v1/endpoints/add", request, netns, Wait::ForStart);
     let added: Endpoint = match send(&request) {
         // A daemon of an earlier release publishes no ports, which another network of the container may do.
@@ -74,6 +75,7 @@ pub(super) fn add(request: &AddRequest, netns: Option<&Netns>) -> Result<Endpoin
         )),
         sent => sent,
     }?;
+
     for warning in &added.warnings {
         eprintln!("weft: {warning}");
     }
@@ -92,6 +94,7 @@ pub(super) fn delete_with_interface(id: &Id) -> Result<(), Error> {
     if !matches!(deleted, Err(Error::NotRunning(_))) {
         return deleted;
     }
+
     let owner = host::ManagedId::new(&id.runtime, &id.network, &id.container, &id.interface);
     let owner = owner.map_err(|error| Error::Refused(error.to_string()))?;
     linux::container::attachments::delete_offline(&owner)
@@ -156,6 +159,7 @@ fn post<A: DeserializeOwned>(
     let descriptor = descriptor
         .transpose()
         .map_err(|error| Error::Other(error.to_string()))?;
+
     let json = api::json::compact(request);
     let body = body_of(send(wait, || {
         CLIENT.post_with_descriptor(path, json.clone(), descriptor.clone())
@@ -165,7 +169,8 @@ fn post<A: DeserializeOwned>(
 }
 
 fn send(wait: Wait, request: impl Fn() -> Result<Response, Failure>) -> Result<Response, Error> {
-    let (mut absent_since, mut has_told) = (None, false);
+    let mut absent_since = None;
+    let mut has_announced_wait = false;
     loop {
         let why = match request() {
             Ok(response) => return Ok(response),
@@ -182,11 +187,14 @@ fn send(wait: Wait, request: impl Fn() -> Result<Response, Failure>) -> Result<R
         if waited >= CRASH_TIMEOUT || !client::has_socket() {
             if wait == Wait::Briefly || !is_daemon_expected() {
                 return Err(Error::NotRunning(why));
-            } else if waited >= START_TIMEOUT {
+            }
+            if waited >= START_TIMEOUT {
                 return Err(Error::NotRunning(format!(
                     "the daemon has not started within {seconds} s, and 'weft doctor' may say why: {why}"
                 )));
-            } else if !std::mem::replace(&mut has_told, true) {
+            }
+            if !has_announced_wait {
+                has_announced_wait = true;
                 eprintln!("weft: waiting up to {seconds} s for the daemon to start");
             }
         }

@@ -28,7 +28,9 @@ impl Delegate<'_> {
                 format!("CNI_PATH is not set, so the IPAM plugin {name:?} cannot be found");
             return Err(Error::new(Code::InvalidEnvironment, message));
         };
-        let directories = std::env::split_paths(&path).filter(|it| !it.as_os_str().is_empty());
+
+        let directories =
+            std::env::split_paths(&path).filter(|directory| !directory.as_os_str().is_empty());
         let found = directories
             .map(|directory| directory.join(name))
             .find(|file| file.is_file());
@@ -51,6 +53,7 @@ pub(super) fn run(program: &Path, command: &str, input: &[u8]) -> Result<Vec<u8>
             format!("cannot run {}: {error}", program.display()),
         )
     };
+
     let mut plugin = Command::new(program);
     plugin
         .env("CNI_COMMAND", command)
@@ -60,12 +63,15 @@ pub(super) fn run(program: &Path, command: &str, input: &[u8]) -> Result<Vec<u8>
         plugin.env_remove(name);
     }
     let mut child = plugin.spawn().map_err(failed)?;
-    let (stdin, stdout) = (child.stdin.take(), child.stdout.take());
+
+    let stdin = child.stdin.take();
+    let stdout = child.stdout.take();
     let output = std::thread::scope(|scope| {
-        // A plugin that stops reading says why.
+        // A write error is ignored, because a plugin that stops reading reports its own error.
         scope.spawn(|| stdin.map(|mut pipe| pipe.write_all(input)));
         stdout.map(stdio::read_bounded).transpose()
     });
+
     let status = child.wait().map_err(failed)?;
     let output = output.map_err(failed)?.unwrap_or_default();
     if status.success() {

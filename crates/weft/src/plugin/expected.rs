@@ -45,8 +45,8 @@ fn service() -> Service {
         .args(["show", properties, "weft.service"])
         .stdin(Stdio::null())
         .output();
-    shown.map_or(Service::Unused, |it| {
-        Service::parse(&String::from_utf8_lossy(&it.stdout))
+    shown.map_or(Service::Unused, |output| {
+        Service::parse(&String::from_utf8_lossy(&output.stdout))
     })
 }
 

@@ -62,7 +62,8 @@ fn has_same_content(first: &Path, second: &Path) -> io::Result<bool> {
             .map(|_| chunk)
     };
 
-    let (first, second) = (File::open(first)?, File::open(second)?);
+    let first = File::open(first)?;
+    let second = File::open(second)?;
     loop {
         let chunk = next_chunk(&first)?;
         if chunk != next_chunk(&second)? {

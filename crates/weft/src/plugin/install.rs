@@ -37,13 +37,14 @@ pub(crate) struct Installed {
     pub(crate) warnings: Vec<String>,
 }
 
-/// Runs the command.
+/// Runs `setup-cni`.
 pub(crate) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Outcome {
     let installed = install(
         &args.bin_dir,
         &args.conf_dir,
         args.hairpin_mode.unwrap_or(true),
     )?;
+
     for warning in &installed.warnings {
         eprintln!("WARNING: {warning}");
     }
@@ -57,7 +58,8 @@ pub(crate) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Outcome {
             "WARNING: --hairpin-mode does not change an existing configuration: set hairpinMode in {CONFLIST}"
         );
     }
-    let (directory, configuration) = (args.bin_dir.display(), installed.configuration.display());
+    let directory = args.bin_dir.display();
+    let configuration = installed.configuration.display();
     let text = format!(
         "installed {WEFT_CNI}, {WEAVE_NET} and {WEAVE_IPAM} in {directory}\n{verb} {configuration}\n"
     );
@@ -98,6 +100,7 @@ pub(crate) fn reconcile(
     if configure(bin_dir, conf_dir, hairpin)? {
         tracing::info!("wrote the CNI configuration {CONFLIST}");
     }
+
     let mut found = problems(bin_dir, conf_dir).unwrap_or_default();
     found.extend(portmap_problem(bin_dir, conf_dir));
     found.extend(bandwidth_problem(bin_dir, conf_dir, limited_pods));
@@ -142,6 +145,7 @@ fn configure(bin_dir: &Path, conf_dir: &Path, hairpin: bool) -> anyhow::Result<b
         replace(&path, |path| write(path, text.as_bytes(), 0o644))
             .with_context(|| failed(conf_dir))?;
     }
+
     let old = conf_dir.join(OLD_CONF);
     if read(&old).is_ok_and(|file| conflist::uses_weft(&file)) {
         fs::remove_file(&old).with_context(|| format!("cannot remove {}", old.display()))?;
@@ -159,24 +163,23 @@ pub(super) fn has_plugin(bin_dir: &Path, name: &str) -> bool {
 fn portmap_problem(bin_dir: &Path, conf_dir: &Path) -> Option<String> {
     let file = read(&conf_dir.join(CONFLIST))
         .ok()
-        .filter(|it| conflist::uses_weft(it))?;
+        .filter(|file| conflist::uses_weft(file))?;
     let missing = format!(
         "{} has no plugin portmap: install the CNI reference plugins there",
         bin_dir.display()
     );
-    Some(
-        match (
-            Chained::Portmap.is_in(&file),
-            has_plugin(bin_dir, "portmap"),
-        ) {
-            (true, true) => return None,
-            (true, false) => format!("no container starts, because {missing}"),
-            (false, false) => format!("containers cannot publish ports, because {missing}"),
-            (false, true) => format!(
-                "containers cannot publish ports, because {CONFLIST} was edited and does not list portmap: add it, or delete the file"
-            ),
-        },
-    )
+
+    let is_listed = Chained::Portmap.is_in(&file);
+    match (is_listed, has_plugin(bin_dir, "portmap")) {
+        (true, true) => None,
+        (true, false) => Some(format!("no container starts, because {missing}")),
+        (false, false) => Some(format!(
+            "containers cannot publish ports, because {missing}"
+        )),
+        (false, true) => Some(format!(
+            "containers cannot publish ports, because {CONFLIST} was edited and does not list portmap: add it, or delete the file"
+        )),
+    }
 }
 
 /// Returns why the bandwidth of these pods is not limited, if it is not.
@@ -227,7 +230,7 @@ pub(super) fn configurations(directory: &Path) -> Vec<PathBuf> {
     let is_configuration = |path: &PathBuf| {
         EXTENSIONS
             .iter()
-            .any(|it| path.extension() == Some(it.as_ref()))
+            .any(|extension| path.extension() == Some(extension.as_ref()))
     };
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let mut files = Vec::from_iter(entries.map(|entry| entry.path()).filter(is_configuration));
@@ -237,12 +240,14 @@ pub(super) fn configurations(directory: &Path) -> Vec<PathBuf> {
 
 /// Returns the mistakes in all configurations that use one of Weft's plugins, each with its file.
 pub(crate) fn mistakes(conf_dir: &Path) -> Vec<String> {
-    let of_file = |path: PathBuf| {
+    let mistakes_in = |path: PathBuf| {
         let found = conflist::mistakes(&read(&path).unwrap_or_default());
         let path = printable(&path.to_string_lossy());
-        found.into_iter().map(move |it| format!("{path}: {it}"))
+        found
+            .into_iter()
+            .map(move |mistake| format!("{path}: {mistake}"))
     };
-    Vec::from_iter(configurations(conf_dir).into_iter().flat_map(of_file))
+    Vec::from_iter(configurations(conf_dir).into_iter().flat_map(mistakes_in))
 }
 
 /// Returns another network's configuration that sorts before Weft's.
@@ -254,13 +259,16 @@ fn preferred_file(directory: &Path) -> Option<PathBuf> {
 }
 
 fn missing_plugins(bin_dir: &Path) -> impl Iterator<Item = PathBuf> {
+    const OWNER_EXECUTES: u32 = 0o100;
+
     let plugins = [WEAVE_NET, WEAVE_IPAM].map(|name| bin_dir.join(name));
-    plugins
-        .into_iter()
-        .filter(|plugin| !fs::metadata(plugin).is_ok_and(|it| it.permissions().mode() & 0o100 != 0))
+    plugins.into_iter().filter(|plugin| {
+        !fs::metadata(plugin)
+            .is_ok_and(|metadata| metadata.permissions().mode() & OWNER_EXECUTES != 0)
+    })
 }
 
-/// Returns what is wrong with an installation, or `None` if there is none.
+/// Returns what is wrong with an installation, or `None` if there is no installation.
 pub(crate) fn problems(bin_dir: &Path, conf_dir: &Path) -> Option<Vec<String>> {
     let path = conf_dir.join(CONFLIST);
     let is_damaged = !conflist::uses_weft(&read(&path).ok()?);

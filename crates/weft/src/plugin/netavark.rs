@@ -54,6 +54,7 @@ fn serve(verb: &Verb<'_>) -> anyhow::Result<Option<Value>> {
         Verb::Setup(path) => {
             let setup = Setup::parse(&input()?).map_err(refused)?;
             refuse_rootless()?;
+
             let netns = Netns::at(Path::new(path))?;
             let default_subnet = setup
                 .addresses
@@ -61,9 +62,9 @@ fn serve(verb: &Verb<'_>) -> anyhow::Result<Option<Value>> {
                 .then(daemon::default_subnet);
             let request = setup.request(path, default_subnet.transpose()?.flatten());
             let added = daemon::add(&request.map_err(refused)?, Some(&netns))?;
-            setup
-                .warning()
-                .inspect(|warning| eprintln!("weft: {warning}"));
+            if let Some(warning) = setup.warning() {
+                eprintln!("weft: {warning}");
+            }
             Ok(Some(setup.result(&added)))
         }
         Verb::Teardown => {

@@ -1,4 +1,4 @@
-//! What the plugin can say of an endpoint while no daemon answers.
+//! Checks an endpoint while no daemon responds.
 
 use api::v1::endpoint::{Checked, Endpoint, Id, Interface, Route};
 use linux::container::attachments::{Attachment, find_offline};
@@ -42,7 +42,8 @@ pub(super) fn check(id: &Id, netns: Netns) -> anyhow::Result<Checked> {
 }
 
 fn problems(attachment: &Attachment, name: &str) -> Vec<String> {
-    let (port, mut problems) = (&attachment.port, Vec::new());
+    let port = &attachment.port;
+    let mut problems = Vec::new();
     if attachment.interface != name {
         problems.push(format!(
             "interface {name} is now called {}",

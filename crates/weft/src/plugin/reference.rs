@@ -60,7 +60,8 @@ pub(super) fn program(bin_dir: &Path, name: &str) -> PathBuf {
 }
 
 fn is_ours(bin_dir: &Path, name: &str) -> bool {
-    let (path, script) = (bin_dir.join(name), script(name));
+    let path = bin_dir.join(name);
+    let script = script(name);
     linux::system::file::read(&path, script.len()).is_ok_and(|content| content == script.as_bytes())
 }
 

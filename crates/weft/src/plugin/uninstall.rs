@@ -18,22 +18,26 @@ use crate::base::files::{remove, replace};
 const PODS: &str = "weftDisconnectedPods";
 
 /// The directories of the plugins and of the configurations.
-pub(crate) struct Directories(pub(crate) [PathBuf; 2]);
+pub(crate) struct Directories {
+    pub(crate) bin_dir: PathBuf,
+    pub(crate) conf_dir: PathBuf,
+}
 
 impl CniFiles for Directories {
     fn disconnected(&self) -> BTreeSet<String> {
-        let file = read(&self.0[1].join(PLACEHOLDER)).unwrap_or_default();
+        let file = read(&self.conf_dir.join(PLACEHOLDER)).unwrap_or_default();
         let file: Value = serde_json::from_slice(&file).unwrap_or_default();
         let uids = file[PODS].as_array().into_iter().flatten();
         uids.filter_map(Value::as_str).map(str::to_owned).collect()
     }
 
     fn set_disconnected(&self, uids: &BTreeSet<String>) -> anyhow::Result<()> {
-        let [bin_dir, conf_dir] = &self.0;
+        let Self { bin_dir, conf_dir } = self;
         if uids.is_empty() {
             return remove(&conf_dir.join(PLACEHOLDER));
         }
-        // They find a pod's host ports and its limiter by the network's name.
+
+        // The chained plugins find a pod's host ports and its limiter by the network's name.
         let installed = Chained::ALL
             .into_iter()
             .filter(|plugin| has_plugin(bin_dir, plugin.name()));
@@ -48,15 +52,15 @@ impl CniFiles for Directories {
     }
 
     fn is_installed(&self) -> bool {
-        has_plugin(&self.0[0], WEFT_CNI)
+        has_plugin(&self.bin_dir, WEFT_CNI)
     }
 
     fn is_only_network(&self) -> bool {
-        configurations(&self.0[1]) == [self.0[1].join(CONFLIST)]
+        configurations(&self.conf_dir) == [self.conf_dir.join(CONFLIST)]
     }
 
     fn uninstall(&self) -> anyhow::Result<()> {
-        let [bin_dir, conf_dir] = &self.0;
+        let Self { bin_dir, conf_dir } = self;
         remove(&conf_dir.join(CONFLIST))?;
         for link in [WEAVE_NET, WEAVE_IPAM].map(|name| bin_dir.join(name)) {
             if std::fs::read_link(&link).is_ok_and(|target| target == Path::new(WEFT_CNI)) {

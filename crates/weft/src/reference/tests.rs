@@ -56,8 +56,8 @@ fn meaning(arg: &Arg) -> String {
     let values = Vec::from_iter(
         values
             .iter()
-            .filter(|it| !it.is_hide_set())
-            .map(|it| code(it.get_name())),
+            .filter(|value| !value.is_hide_set())
+            .map(|value| code(value.get_name())),
     );
     if !values.is_empty() {
         let _ = write!(text, " [values: {}]", values.join(", "));

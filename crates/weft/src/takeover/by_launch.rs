@@ -15,7 +15,7 @@ use super::installation::Installation;
 use super::plan::{Journal, OldUnit, Plan, read_database};
 use super::runtime_state::Knowledge;
 use super::steps::Step;
-use super::{Direction, survey, take_lock, walk};
+use super::{Direction, run_steps, survey, take_lock};
 use crate::base::argv0::CalledAs;
 use crate::base::error::{Failure, Outcome};
 use crate::base::hints;
@@ -54,10 +54,8 @@ pub(crate) fn before_launch(
 /// Applies the settings that Weave Net had without a flag, unless this launch chooses others. Returns them as flags.
 fn inherit_settings(plan: &Plan, given: &Given, config: &mut Config) -> Vec<String> {
     let mut flags = Vec::new();
-    if let Some(name) = plan
-        .control_group
-        .as_ref()
-        .filter(|_| !given.has("control-group"))
+    if let Some(name) = &plan.control_group
+        && !given.has("control-group")
         && let Ok(group) = AdminGroup::find(name, Path::new("/etc"))
     {
         config.http.control_group = Some(group);
@@ -66,7 +64,8 @@ fn inherit_settings(plan: &Plan, given: &Given, config: &mut Config) -> Vec<Stri
 
     // Weave Net keeps the MTU of an existing bridge.
     let is_mtu_chosen = given.has("mtu") || variables::read("WEAVE_MTU").is_some();
-    if let Some(Switch { mtu_bytes, .. }) = plan.switch().filter(|_| !is_mtu_chosen)
+    if let Some(Switch { mtu_bytes, .. }) = plan.switch()
+        && !is_mtu_chosen
         && mtu_bytes != config.host.mtu_bytes
     {
         config.host.mtu_bytes = mtu_bytes;
@@ -82,7 +81,7 @@ fn migrate(program: CalledAs, given: &Given, config: &Config) -> Outcome {
     // Another command may have had the lock in the meantime.
     let mut journal = match (interrupted()?, first_start::find_database(config, given)) {
         (Some(mut journal), _) => {
-            journal.plan.look_again()?;
+            journal.plan.refresh()?;
             journal
         }
         (None, Some(Found::Usable(path))) => Journal::new(plan(program, given, config, &path)?),
@@ -96,12 +95,14 @@ fn migrate(program: CalledAs, given: &Given, config: &Config) -> Outcome {
         journal.plan.database.display()
     );
     let steps = Step::all(&journal.plan);
-    // A takeover's first step had the passphrase, and its last is this launch.
+    // A completed first step is not repeated, because it needs the passphrase. The last step, the start, is this launch.
     let order = Vec::from_iter(journal.done.min(1)..steps.len() - 1);
-    walk(&mut journal, &steps, &order, Direction::Forward, None)?;
+    run_steps(&mut journal, &steps, &order, Direction::Forward, None)?;
 
     let plan = &journal.plan;
-    plan.kept.iter().for_each(|note| eprintln!("note: {note}"));
+    for note in &plan.kept {
+        eprintln!("note: {note}");
+    }
     hints::warn(plan.left.iter().cloned());
     eprintln!("note: '{program} takeover --undo' shows the way back to Weave Net");
     Ok(())
@@ -120,28 +121,30 @@ fn interrupted() -> anyhow::Result<Option<Journal>> {
 fn plan(program: CalledAs, given: &Given, config: &Config, path: &Path) -> Result<Plan, Failure> {
     let container = weave_net::container_name();
     let engine = config.host.docker_address.as_deref();
-    let router = engine
-        .map(|engine| Router::of_name(engine, &container))
-        .transpose()?
-        .flatten();
-    router.iter().try_for_each(survey::refuse_unsupported)?;
-    let former = router
+    let router = match engine {
+        Some(engine) => Router::of_name(engine, &container)?,
+        None => None,
+    };
+    if let Some(router) = &router {
+        survey::refuse_unsupported(router)?;
+    }
+    let former_flags = router
         .as_ref()
         .and_then(|router| survey::flags_of(router).ok())
         .unwrap_or_default();
 
     let (database, range) = read_database(path, config.ipam.is_some())
         .map_err(|error| anyhow!("{error:#}\n{}", first_start::reset_hint(program)))?;
-    let datapath = former.last("datapath", DEFAULT_DATAPATH);
+    let datapath = former_flags.last("datapath", DEFAULT_DATAPATH);
     let switch = Switch::find(&config.host.bridge, datapath).map_err(anyhow::Error::from)?;
-    let name = match survey::name(&database, switch.as_ref(), given.values("name"))? {
+    let name = match survey::peer_name(&database, switch.as_ref(), given.values("name"))? {
         Some(name) => name,
         None => daemon::lifecycle::peer_name::derive(config)?,
     };
 
     let units = units::find(&container)?;
     refuse_other_range(program, config, range)?;
-    refuse_lost_passphrase(program, config, router.as_ref(), &former)?;
+    refuse_lost_passphrase(program, config, router.as_ref(), &former_flags)?;
     refuse_old_command(program, &units)?;
 
     // An existing settings file is the operator's decision.
@@ -151,7 +154,7 @@ fn plan(program: CalledAs, given: &Given, config: &Config, path: &Path) -> Resul
         engine,
         container_name: &container,
         router: router.as_ref(),
-        flags: &former,
+        flags: &former_flags,
         name,
         database_path: path.to_owned(),
         database,
@@ -160,6 +163,7 @@ fn plan(program: CalledAs, given: &Given, config: &Config, path: &Path) -> Resul
         units: &units,
         control_group: engine.and_then(engine::group).filter(|_| may_add_group),
     };
+
     let mut plan = installation.into_plan(Knowledge::default())?;
     plan.is_by_launch = true;
     plan.allocates = config.ipam.is_some();
@@ -173,15 +177,15 @@ fn plan(program: CalledAs, given: &Given, config: &Config, path: &Path) -> Resul
     Ok(plan)
 }
 
-/// The allocator would discard a ring of another range.
+/// Fails if this launch has another address range than Weave Net had, because the allocator would discard the ring.
 fn refuse_other_range(
     program: CalledAs,
     config: &Config,
     range: Option<Subnet>,
 ) -> anyhow::Result<()> {
     let wanted = config.ipam.as_ref().map(|ipam| ipam.universe);
-    match range.zip(wanted) {
-        Some((range, wanted)) if range != wanted => Err(anyhow!(
+    match (range, wanted) {
+        (Some(range), Some(wanted)) if range != wanted => Err(anyhow!(
             "Weave Net's address range on this host is {range}, not {wanted}\n{}",
             hints::line(&format!(
                 "launch with --ipalloc-range {range}, or run '{program} reset --force' to give up its addresses"
@@ -195,9 +199,10 @@ fn refuse_lost_passphrase(
     program: CalledAs,
     config: &Config,
     router: Option<&Router>,
-    former: &Given,
+    former_flags: &Given,
 ) -> anyhow::Result<()> {
-    let was_encrypted = router.is_some_and(|router| survey::password_of(router, former).is_some());
+    let was_encrypted =
+        router.is_some_and(|router| survey::password_of(router, former_flags).is_some());
     anyhow::ensure!(
         !was_encrypted || config.mesh.password.is_some() || config.mesh.no_encryption,
         "Weave Net ran with a passphrase, and this launch has none\n{}",
@@ -208,7 +213,7 @@ fn refuse_lost_passphrase(
     Ok(())
 }
 
-/// At the next boot, Weave Net would run again from a database that is outdated by then.
+/// Fails if a unit launches with Weave Net's script. At the next boot, Weave Net would run again from an outdated database.
 fn refuse_old_command(program: CalledAs, units: &[Unit]) -> anyhow::Result<()> {
     let found = units
         .iter()

@@ -38,7 +38,8 @@ pub(super) struct Installation<'a> {
 impl Installation<'_> {
     /// Returns a plan without settings.
     pub(super) fn into_plan(self, mut knowledge: Knowledge) -> anyhow::Result<Plan> {
-        let (router, switch) = (self.router, self.switch.as_ref());
+        let router = self.router;
+        let switch = self.switch.as_ref();
         if let Some(switch) = switch {
             knowledge.read_masquerading(switch);
         }
@@ -60,7 +61,8 @@ impl Installation<'_> {
             summary: notes::summary(
                 self.name,
                 router,
-                (&self.database_path, &self.database),
+                &self.database_path,
+                &self.database,
                 switch,
                 &units,
             ),
@@ -90,7 +92,7 @@ impl Installation<'_> {
         })
     }
 
-    /// Returns the container that has the database in its volume, as `weave launch` makes one, and the path there.
+    /// Returns the container that `weave launch` creates to hold the database's volume, and the database's path inside it.
     fn volume(&self) -> anyhow::Result<Option<(Container, String)>> {
         let Some(engine) = self.engine else {
             return Ok(None);
@@ -99,8 +101,8 @@ impl Installation<'_> {
         let keeper = Router::of_name(engine, &format!("{}db", self.container_name))?;
         let keeper = keeper.filter(|keeper| {
             keeper
-                .our_path(&path)
-                .is_some_and(|ours| ours == self.database_path)
+                .host_path(&path)
+                .is_some_and(|host_path| host_path == self.database_path)
         });
         Ok(keeper
             .and_then(|keeper| keeper.container)
@@ -108,11 +110,12 @@ impl Installation<'_> {
     }
 }
 
+/// Returns the host path and the name of each mount that holds a wait program.
 fn wait_directories(router: &Router) -> Vec<(PathBuf, String)> {
-    let directory = |(theirs, ours): &(PathBuf, PathBuf)| {
-        let name = theirs.strip_prefix("/").ok()?.as_os_str();
+    let directory = |(container_path, host_path): &(PathBuf, PathBuf)| {
+        let name = container_path.strip_prefix("/").ok()?.as_os_str();
         daemon::runtime::docker::proxy::is_program_directory(name)
-            .then(|| (ours.clone(), name.to_string_lossy().into_owned()))
+            .then(|| (host_path.clone(), name.to_string_lossy().into_owned()))
     };
     router.mounts.iter().filter_map(directory).collect()
 }

@@ -23,7 +23,8 @@ const CNI_FILES: [&str; 4] = [
 pub(super) fn summary(
     name: PeerName,
     router: Option<&Router>,
-    (path, database): (&Path, &Database),
+    path: &Path,
+    database: &Database,
     switch: Option<&Switch>,
     units: &[OldUnit],
 ) -> String {
@@ -86,7 +87,7 @@ pub(super) fn of_settings(
 
     for unit in units {
         let name = &unit.name;
-        if let Some((script, command)) = unit.launch_script().zip(unit.weave_net_command()) {
+        if let (Some(script), Some(command)) = (unit.launch_script(), unit.weave_net_command()) {
             let command = command.display();
             notes.push(format!("{name} launches Weave Net in {script}, which will fail beside Weft: replace {command} with a link to Weft."));
         }

@@ -1,4 +1,4 @@
-//! What a takeover is to do, as it was found before anything was changed, and how far it has come. No secret is in it.
+//! The plan of a takeover, made before anything is changed, and the journal that records its progress. Neither holds a secret.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -23,43 +23,43 @@ const JOURNAL_BYTES_MAX: usize = 16 << 20;
 #[derive(Serialize, Deserialize)]
 pub(super) struct Journal {
     pub(super) plan: Plan,
-    /// Steps.
+    /// The number of completed steps.
     pub(super) done: usize,
-    /// Whether ring and addresses are in our state, so that Weave Net's database may be outdated.
+    /// Whether the ring and the addresses are in Weft's state, so that Weave Net's database may be outdated.
     pub(super) has_state: bool,
 }
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct Plan {
-    /// What was found, for people.
+    /// A description of what was found, for the operator.
     pub(super) summary: String,
-    /// Of the peer.
+    /// The peer name.
     pub(super) name: String,
     pub(super) container: Option<Container>,
     pub(super) database: PathBuf,
-    /// The container that keeps the volume with that, and its path there.
+    /// The container whose volume holds the database, and the database's path inside it.
     pub(super) volume: Option<(Container, String)>,
-    /// If not, a ring in it is of other days.
+    /// Whether IPAM was on. If not, the ring in the database is stale.
     pub(super) allocates: bool,
-    /// The text of the file of settings.
+    /// The text of the settings file.
     pub(super) settings: String,
     pub(super) settings_file: PathBuf,
     pub(super) passphrase_file: Option<PathBuf>,
     pub(super) bridge: String,
     pub(super) switch: Option<Layout>,
-    /// The datapath that it would make by its flags.
+    /// The datapath that Weave Net would create, given its flags.
     pub(super) datapath: Option<String>,
-    /// Whether it had a datapath in the place of a bridge. It makes one, and never starts on one that is there.
+    /// Whether Weave Net had a datapath in place of a bridge. In that mode it creates its own, and never starts on an existing one.
     pub(super) is_unbridged: bool,
-    /// Where its containers find the wait program, and which of our directories each stands for.
+    /// The directories in which containers find the wait program, each with the name of the corresponding Weft directory.
     pub(super) wait_directories: Vec<(PathBuf, String)>,
     pub(super) multicast_route: bool,
-    /// Whether it has drivers for Docker.
+    /// Whether the Docker network and IPAM drivers are enabled.
     pub(super) has_drivers: bool,
-    /// What is not done, and why.
+    /// Notes on what the takeover does not do, and why.
     pub(super) left: Vec<String>,
     // The journals of earlier releases lack the following fields.
-    /// What is kept besides the addresses, for people.
+    /// Notes on what is kept besides the addresses.
     #[serde(default)]
     pub(super) kept: Vec<String>,
     #[serde(default)]
@@ -98,7 +98,7 @@ impl From<&Unit> for OldUnit {
     }
 }
 
-/// A [`Switch`] as it is written down.
+/// A [`Switch`] as the journal stores it.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Layout {
     mac: [u8; 6],
@@ -130,7 +130,7 @@ impl Journal {
         read.with_context(|| format!("reading {}", path.display()))
     }
 
-    /// Durable when this returns.
+    /// Records the number of completed steps. The journal is on disk when this returns.
     pub(super) fn write(&mut self, done: usize) -> anyhow::Result<()> {
         self.done = done;
         replace(
@@ -154,8 +154,8 @@ impl Plan {
         Ok(read_database(&self.database, self.allocates)?.0)
     }
 
-    /// It may have been launched since: then it has another container, and its datapath again.
-    pub(super) fn look_again(&mut self) -> anyhow::Result<()> {
+    /// Updates the plan in case Weave Net was launched since it was made. It then has a new container, and a datapath again.
+    pub(super) fn refresh(&mut self) -> anyhow::Result<()> {
         if let Some(known) = &mut self.container
             && let Some(new) =
                 Router::of_name(&known.engine, &known.name)?.and_then(|router| router.container)
@@ -163,31 +163,32 @@ impl Plan {
         {
             *known = new;
         }
-        let now = Switch::find(&self.bridge, self.datapath.as_deref().unwrap_or_default())?;
-        if let Some(now) = now.filter(|now| now.datapath.is_some()) {
-            self.switch = Some(now.into());
+
+        let datapath = self.datapath.as_deref().unwrap_or_default();
+        if let Some(switch) = Switch::find(&self.bridge, datapath)?
+            && switch.datapath.is_some()
+        {
+            self.switch = Some(switch.into());
         }
         Ok(())
     }
 
-    /// Where Weave Net will look for it: its containers are stopped, and whoever tidies up removes those.
+    /// Finds the path at which Weave Net will look for its database. Its containers are stopped, so a clean-up may have removed them.
     pub(super) fn find_database(&mut self) -> anyhow::Result<()> {
         let Some((keeper, path)) = &self.volume else {
             return Ok(());
         };
-        for name in self
-            .container
-            .iter()
-            .map(|router| &router.id)
-            .chain([&keeper.name])
-        {
-            if let Some(found) =
-                Router::of_name(&keeper.engine, name)?.and_then(|of| of.our_path(path))
+
+        let router_id = self.container.iter().map(|router| &router.id);
+        for name in router_id.chain([&keeper.name]) {
+            if let Some(found) = Router::of_name(&keeper.engine, name)?
+                .and_then(|container| container.host_path(path))
             {
                 self.database = found;
                 return Ok(());
             }
         }
+
         let hint = format!(
             "docker create --name {} --label weavevolumes -v /weavedb weaveworks/weavedb",
             keeper.name
@@ -235,7 +236,7 @@ impl From<Switch> for Layout {
     }
 }
 
-/// Weave Net's database, if Weft can go on from it, and the range of its ring.
+/// Returns Weave Net's database and the range of its ring. Fails if Weft cannot continue from it.
 pub(crate) fn read_database(
     path: &Path,
     allocates: bool,
@@ -246,8 +247,10 @@ pub(crate) fn read_database(
             file.is_file() && file.len() <= database::BYTES_MAX as u64,
             "it is not a regular file, or is too large"
         );
+
         let mut database = Database::decode(&std::fs::read(path)?)?;
         if !allocates {
+            // Without IPAM, only the list of peers is current.
             database = Database {
                 direct_peers: database.direct_peers,
                 ..Database::default()

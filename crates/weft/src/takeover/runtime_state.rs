@@ -21,11 +21,13 @@ use crate::weave_net::engine;
 const EXPOSE: &str = "weave:expose";
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is kept, and sentences for the preview about it.
+/// The router's state that the takeover preserves, and the notes about it for the preview.
 #[derive(Default)]
 pub(super) struct Knowledge {
     pub(super) state: RouterState,
+    /// Notes on what stays as it is.
     pub(super) kept: Vec<String>,
+    /// Notes on what will differ after the takeover.
     pub(super) changed: Vec<String>,
 }
 
@@ -73,7 +75,7 @@ impl Knowledge {
         }
     }
 
-    /// Keeps the names that no container has by itself, and notes the containers that lack their own.
+    /// Keeps the names that were added by command, and records the containers whose own name is not registered.
     fn compare_names(&mut self, dns: &Dns, peer: &str, attached: &[Attached]) {
         let entries = dns
             .entries
@@ -84,6 +86,7 @@ impl Knowledge {
             let Ok(address) = entry.address.parse() else {
                 continue;
             };
+
             let mut owner = entry.container_id.as_str();
             let container = attached
                 .iter()
@@ -112,6 +115,7 @@ impl Knowledge {
             });
         }
 
+        // A container in the DNS domain whose own name is not registered must not get it from Weft either.
         let domain = format!(".{}", dns.domain.to_lowercase());
         for container in attached
             .iter()
@@ -143,6 +147,7 @@ fn ask_for_names(address: &str) -> anyhow::Result<Option<Dns>> {
         Some(port) => Endpoint::Tcp(format!("127.0.0.1:{port}")),
         None => Endpoint::Tcp(address.to_owned()),
     };
+
     let response = router.probe_json("/report", TIMEOUT)?;
     let report: Report = serde_json::from_str(&response.body).context("invalid report")?;
     Ok(report.dns)
@@ -162,6 +167,7 @@ fn attached_containers(bridge: &str, engine: &str) -> anyhow::Result<Vec<Attache
         {
             continue;
         }
+
         let pid = description["State"]["Pid"]
             .as_u64()
             .and_then(|pid| u32::try_from(pid).ok());
@@ -169,12 +175,13 @@ fn attached_containers(bridge: &str, engine: &str) -> anyhow::Result<Vec<Attache
             continue;
         };
 
-        let own = attachments
+        let own_attachments = attachments
             .iter()
             .filter(|attachment| attachment.netns.identity() == netns.identity());
-        let addresses = own.flat_map(|attachment| &attachment.addresses);
-        let [host, domain] = ["Hostname", "Domainname"]
-            .map(|field| description["Config"][field].as_str().unwrap_or_default());
+        let addresses = own_attachments.flat_map(|attachment| &attachment.addresses);
+        let config = &description["Config"];
+        let host = config["Hostname"].as_str().unwrap_or_default();
+        let domain = config["Domainname"].as_str().unwrap_or_default();
         attached.push(Attached {
             id,
             own_name: format!("{host}.{domain}")

@@ -1,4 +1,4 @@
-//! The steps of a takeover, and what undoes each. Any of them may be done again, whatever part of it or of its undo was done.
+//! The steps of a takeover, and what undoes each. A step may be repeated, however much of it or of its undo was done.
 
 use std::path::Path;
 
@@ -17,10 +17,10 @@ use crate::config;
 use crate::lifecycle::{service, stop};
 use crate::weave_net::{database, router, units};
 
-/// What Weave Net's wait program is called while ours has its place.
-const KEPT_PROGRAM: &str = "w.weave";
+/// The file name of the backup of Weave Net's wait program.
+const BACKUP_PROGRAM: &str = "w.weave";
 
-/// In their order.
+/// The steps of a takeover, in the order in which they run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Step {
     Settings,
@@ -34,7 +34,7 @@ pub(super) enum Step {
 }
 
 impl Step {
-    /// Those that a plan has.
+    /// Returns the steps that apply to a plan.
     pub(super) fn all(plan: &Plan) -> Vec<Self> {
         let all = [
             (Self::Settings, !plan.settings.is_empty()),
@@ -51,10 +51,12 @@ impl Step {
             .collect()
     }
 
-    /// What it does, and what its undo does.
-    pub(super) fn words(self, plan: &Plan) -> (String, String) {
-        let both = |forth: &str, back: &str| (forth.to_owned(), back.to_owned());
-        let (settings, database) = (plan.settings_file.display(), plan.database.display());
+    /// Returns descriptions of the step and of its undo.
+    pub(super) fn describe(self, plan: &Plan) -> (String, String) {
+        let both = |action: &str, undo: &str| (action.to_owned(), undo.to_owned());
+        let settings = plan.settings_file.display();
+        let database = plan.database.display();
+
         match (self, &plan.container) {
             (Self::Settings, _) => {
                 let passphrase = plan.passphrase_file.as_ref();
@@ -113,7 +115,7 @@ impl Step {
         let plan = &journal.plan;
         match self {
             Self::Settings => {
-                if let Some((path, password)) = plan.passphrase_file.as_ref().zip(password) {
+                if let (Some(path), Some(password)) = (&plan.passphrase_file, password) {
                     config::passphrase::write_file(path, password)?;
                 }
                 replace(&plan.settings_file, plan.settings.as_bytes(), 0o644)
@@ -126,46 +128,26 @@ impl Step {
                 };
                 units::adapt(&plan.unit_names(), &plan.container_name, starter)
             }
-            Self::RestartPolicy => plan
-                .container
-                .iter()
-                .try_for_each(|container| container.disable_restart().map(drop)),
-            Self::Stop => {
-                plan.switch()
-                    .iter()
-                    .try_for_each(|of| of.set_tunnels_up(false))?;
-                plan.container
-                    .iter()
-                    .try_for_each(|of| of.stop().map(drop))?;
-                router::processes()
-                    .into_iter()
-                    .try_for_each(daemon::lifecycle::supervise::end_process)
-                    .context("stopping the Weave Net router")
+            Self::RestartPolicy => {
+                if let Some(container) = &plan.container {
+                    container.disable_restart()?;
+                }
+                Ok(())
             }
-            Self::State => take_state(journal),
+            Self::Stop => stop_weave_net(plan),
+            Self::State => import_state(journal),
             Self::Leftovers => {
-                plan.switch()
-                    .iter()
-                    .try_for_each(Switch::reduce_to_bridge)?;
+                if let Some(switch) = plan.switch() {
+                    switch.reduce_to_bridge()?;
+                }
                 config::plugin::remove_stale_sockets();
                 Ok(weave::remove_ipsec_and_rules(&plan.bridge)?)
             }
-            Self::WaitProgram => plan
-                .wait_directories
-                .iter()
-                .try_for_each(|(directory, name)| {
-                    let (program, kept) = (directory.join("w"), directory.join(KEPT_PROGRAM));
-                    if program.exists() && !kept.exists() {
-                        std::fs::hard_link(&program, &kept)
-                            .with_context(|| format!("backing up {}", program.display()))?;
-                    }
-                    daemon::runtime::docker::proxy::install_program(
-                        directory,
-                        name,
-                        plan.multicast_route,
-                    )
-                }),
-            Self::Start => refuse_beside_router().and_then(|()| start(plan)),
+            Self::WaitProgram => install_wait_programs(plan),
+            Self::Start => {
+                refuse_beside_router()?;
+                start(plan)
+            }
         }
     }
 
@@ -173,25 +155,64 @@ impl Step {
         let plan = &journal.plan;
         match self {
             Self::Settings => {
-                let mut files = plan.passphrase_file.iter().chain([&plan.settings_file]);
-                files.try_for_each(|file| rename(file, &file.with_added_extension("given-back")))
+                for file in plan.passphrase_file.iter().chain([&plan.settings_file]) {
+                    rename(file, &file.with_added_extension("given-back"))?;
+                }
+                Ok(())
             }
-            Self::RestartPolicy => plan
-                .container
-                .iter()
-                .try_for_each(|of| of.set_restart_policy(&of.restart_policy).map(drop)),
+            Self::RestartPolicy => {
+                if let Some(container) = &plan.container {
+                    container.set_restart_policy(&container.restart_policy)?;
+                }
+                Ok(())
+            }
             Self::Units => units::restore(&plan.unit_names()),
-            Self::Stop => start_original(journal),
-            Self::State => give_state_back(journal),
-            Self::Leftovers => give_kernel_back(plan),
-            Self::WaitProgram => plan.wait_directories.iter().try_for_each(|(directory, _)| {
-                rename(&directory.join(KEPT_PROGRAM), &directory.join("w"))?;
-                // It stays if both were the same file.
-                remove(&directory.join(KEPT_PROGRAM))
-            }),
+            Self::Stop => start_weave_net(journal),
+            Self::State => export_state(journal),
+            Self::Leftovers => restore_kernel_state(plan),
+            Self::WaitProgram => restore_wait_programs(plan),
             Self::Start => stop_weft(journal),
         }
     }
+}
+
+fn stop_weave_net(plan: &Plan) -> anyhow::Result<()> {
+    // A router that stops removes its IPsec state but leaves its flows, which would then send plaintext.
+    if let Some(switch) = plan.switch() {
+        switch.set_tunnels_up(false)?;
+    }
+
+    if let Some(container) = &plan.container {
+        container.stop()?;
+    }
+    for pid in router::processes() {
+        daemon::lifecycle::supervise::end_process(pid).context("stopping the Weave Net router")?;
+    }
+    Ok(())
+}
+
+/// Replaces Weave Net's wait programs with Weft's, and keeps a backup of each.
+fn install_wait_programs(plan: &Plan) -> anyhow::Result<()> {
+    for (directory, name) in &plan.wait_directories {
+        let program = directory.join("w");
+        let backup = directory.join(BACKUP_PROGRAM);
+        if program.exists() && !backup.exists() {
+            std::fs::hard_link(&program, &backup)
+                .with_context(|| format!("backing up {}", program.display()))?;
+        }
+        daemon::runtime::docker::proxy::install_program(directory, name, plan.multicast_route)?;
+    }
+    Ok(())
+}
+
+fn restore_wait_programs(plan: &Plan) -> anyhow::Result<()> {
+    for (directory, _) in &plan.wait_directories {
+        let backup = directory.join(BACKUP_PROGRAM);
+        rename(&backup, &directory.join("w"))?;
+        // A rename leaves the backup in place if both names are links to the same file.
+        remove(&backup)?;
+    }
+    Ok(())
 }
 
 fn describe_drop_ins(plan: &Plan) -> String {
@@ -206,7 +227,7 @@ fn describe_drop_ins(plan: &Plan) -> String {
     )
 }
 
-/// An error if Weave Net could not go on from what Weft knows.
+/// Fails if Weave Net could not continue from Weft's state.
 pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
     changed(journal)?;
     let advice = "make sure that all peers can reach each other, and try again when 'weft status' shows no address problems";
@@ -220,7 +241,7 @@ pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
         })
 }
 
-/// An error if neither our state nor its database knows all.
+/// Returns which side has changed since the import. Fails if neither Weft's state nor Weave Net's database is complete.
 fn changed(journal: &Journal) -> anyhow::Result<Changed> {
     let advice = crate::base::hints::line(
         "run 'weft reset --force' and 'weave reset' on this host and 'rmpeer' for this peer on another, then launch again",
@@ -229,6 +250,7 @@ fn changed(journal: &Journal) -> anyhow::Result<Changed> {
         !journal.has_state || daemon::lifecycle::reset::has_state(&state_dir()),
         "Weft's state is missing, and Weave Net's database is outdated\n{advice}"
     );
+
     let changed = daemon::lifecycle::weave::changed(
         &state_dir(),
         journal.plan.read_database().ok().as_ref(),
@@ -240,11 +262,14 @@ fn changed(journal: &Journal) -> anyhow::Result<Changed> {
     Ok(changed)
 }
 
-fn take_state(journal: &mut Journal) -> anyhow::Result<()> {
+fn import_state(journal: &mut Journal) -> anyhow::Result<()> {
     refuse_beside_router()?;
+
+    // If Weave Net has run since an earlier import, the imported state is outdated.
     if changed(journal)?.by_original {
         retire(journal)?;
     }
+
     let plan = &journal.plan;
     daemon::lifecycle::weave::import(
         &state_dir(),
@@ -258,24 +283,29 @@ fn take_state(journal: &mut Journal) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn give_state_back(journal: &mut Journal) -> anyhow::Result<()> {
+fn export_state(journal: &mut Journal) -> anyhow::Result<()> {
     let changed = changed(journal)?;
-    let goes_on = changed.by_original || !changed.by_us && !router::processes().is_empty();
-    if let Some(database) = daemon::lifecycle::weave::export(&state_dir())?.filter(|_| !goes_on) {
+    let is_database_current =
+        changed.by_original || (!changed.by_us && !router::processes().is_empty());
+    if let Some(database) = daemon::lifecycle::weave::export(&state_dir())?
+        && !is_database_current
+    {
         refuse_beside_router()?;
         replace(&journal.plan.database, &database.encode(), 0o660)?;
     }
+
     database::reinstate(&journal.plan.database)?;
     retire(journal)
 }
 
+/// Moves Weft's state aside, after recording that in the journal.
 fn retire(journal: &mut Journal) -> anyhow::Result<()> {
     journal.has_state = false;
     journal.write(journal.done)?;
     daemon::lifecycle::weave::retire(&state_dir())
 }
 
-/// Two that allocate as one peer give out addresses twice.
+/// Fails if a Weave Net router is running. Two allocators with one peer name would hand out the same addresses.
 fn refuse_beside_router() -> anyhow::Result<()> {
     ensure!(
         router::processes().is_empty(),
@@ -292,7 +322,7 @@ fn start(plan: &Plan) -> anyhow::Result<()> {
     service::start(&plan.settings_file, plan.has_drivers)
 }
 
-/// Unless it turns out at the last moment that Weave Net could not go on.
+/// Stops Weft. If Weave Net could not continue from the final state, starts Weft again and fails.
 fn stop_weft(journal: &Journal) -> anyhow::Result<()> {
     let was_running = stop::end_daemon().map_err(|failure| anyhow::anyhow!("{failure}"))?;
     if let Err(refusal) = refuse_to_undo(journal) {
@@ -301,65 +331,68 @@ fn stop_weft(journal: &Journal) -> anyhow::Result<()> {
         }
         return Err(refusal);
     }
+
     systemd::disable_service()?;
     daemon::lifecycle::start::end_forwarding()
 }
 
-fn start_original(journal: &mut Journal) -> anyhow::Result<()> {
-    if Step::all(&journal.plan).get(journal.done) == Some(&Step::Stop) {
-        // The engine may still be stopping it, and would take a start for done.
+fn start_weave_net(journal: &mut Journal) -> anyhow::Result<()> {
+    let is_at_stop_step = Step::all(&journal.plan).get(journal.done) == Some(&Step::Stop);
+    if is_at_stop_step {
+        // Docker Engine may still be stopping the container, and would then treat a start as already done.
         if journal.plan.container.is_some() {
             Step::Stop.run(journal, None)?;
         }
+
         let plan = &mut journal.plan;
         if router::processes().is_empty() {
-            // Its flows may have outlived it, and would send in clear.
-            plan.switch()
-                .iter()
-                .try_for_each(Switch::reduce_to_bridge)?;
-            give_kernel_back(plan)?;
-        } else {
-            plan.switch()
-                .iter()
-                .try_for_each(|of| of.set_tunnels_up(true))?;
+            // The router's flows may have outlived it, and would send plaintext.
+            if let Some(switch) = plan.switch() {
+                switch.reduce_to_bridge()?;
+            }
+            restore_kernel_state(plan)?;
+        } else if let Some(switch) = plan.switch() {
+            switch.set_tunnels_up(true)?;
         }
-        // By its flags it would only fail.
-        plan.container.take_if(|_| plan.is_unbridged);
+
+        // With its flags, the container would fail to start on a bridge.
+        if plan.is_unbridged {
+            plan.container = None;
+        }
     }
-    if !journal
-        .plan
-        .container
-        .as_ref()
-        .map_or(Ok(true), |of| of.start())?
+
+    // `start` returns false if the container no longer exists.
+    if let Some(container) = &journal.plan.container
+        && !container.start()?
     {
         journal.plan.container = None;
     }
     Ok(())
 }
 
-fn give_kernel_back(plan: &Plan) -> anyhow::Result<()> {
+fn restore_kernel_state(plan: &Plan) -> anyhow::Result<()> {
     weave::remove_our_rules()?;
+
     let datapath = match plan.switch() {
         Some(before) if before.is_datapath() => Some(DEFAULT_DATAPATH.to_owned()),
         Some(before) => before.datapath,
-        // It takes no bridge of another kind than it would have made.
+        // Weave Net rejects a bridge of another kind than it would have created.
         None => plan
             .datapath
             .clone()
             .filter(|_| weave::supports_openvswitch()),
     };
-    // After a boot there may be none, and then it makes all.
-    let bridge = Switch::find(&plan.bridge, "")?.filter(|now| !now.is_datapath());
-    Ok(bridge.into_iter().try_for_each(|now| {
-        Switch {
-            datapath: datapath.clone(),
-            ..now
-        }
-        .restore()
-    })?)
+
+    // After a boot there may be no bridge. Weave Net then creates everything itself.
+    if let Some(bridge) = Switch::find(&plan.bridge, "")?
+        && !bridge.is_datapath()
+    {
+        Switch { datapath, ..bridge }.restore()?;
+    }
+    Ok(())
 }
 
-/// Not an error if it is gone.
+/// Renames a file if it exists.
 fn rename(from: &Path, to: &Path) -> anyhow::Result<()> {
     if from.exists() {
         std::fs::rename(from, to).with_context(|| format!("renaming {}", from.display()))?;

@@ -20,7 +20,7 @@ pub(crate) const PREFIX: &str = "/weavedb/weave";
 pub(crate) const PREFIX_ON_HOST: &str = "/var/lib/weave/weave";
 /// The database of Weave Net's DaemonSet.
 pub(crate) const KUBERNETES_PATH: &str = "/var/lib/weave/weave-netdata.db";
-/// Far more than the database ever has.
+/// The size limit of the database, far above any real size.
 pub(crate) const BYTES_MAX: usize = 256 << 20;
 
 const MARKER_EXTENSION: &str = "superseded";
@@ -28,7 +28,7 @@ const DOCKER_SETTINGS: &str = "/etc/docker/daemon.json";
 const DOCKER_SETTINGS_BYTES_MAX: usize = 1 << 20;
 const DOCKER_DATA_ROOT: &str = "/var/lib/docker";
 
-/// Where to look.
+/// Where to look for the database.
 pub(crate) struct Search<'a> {
     /// The address of Docker Engine, unless it is not used.
     pub(crate) engine: Option<&'a str>,
@@ -77,6 +77,7 @@ pub(crate) fn find(search: &Search<'_>) -> Option<Found> {
             None => {}
         }
     }
+
     let on_host = search.prefix.into_iter().chain([PREFIX_ON_HOST]);
     let on_host = on_host.filter_map(|prefix| std::path::absolute(file_name(prefix)).ok());
     candidates.extend(on_host.map(Found::Usable));
@@ -115,7 +116,7 @@ fn in_containers(engine: &str, search: &Search<'_>) -> Option<Vec<PathBuf>> {
     let mut paths = Vec::new();
     for name in [search.container, &format!("{}db", search.container)] {
         let container = Router::of_name(engine, name).ok()?;
-        paths.extend(container.and_then(|container| container.our_path(&file)));
+        paths.extend(container.and_then(|container| container.host_path(&file)));
     }
     Some(paths)
 }

@@ -1,4 +1,4 @@
-//! The few things that a migration asks of Docker.
+//! The Docker Engine requests that a migration needs.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
@@ -12,41 +12,42 @@ use serde_json::{Value, json};
 
 use crate::base::variables;
 
-/// Longer than an engine takes to notice that a container has ended.
-const ENDING: Duration = Duration::from_secs(2);
+/// Longer than Docker Engine takes to notice that a container has ended.
+const UPDATE_RETRY_DELAY: Duration = Duration::from_secs(2);
 
-/// How long the engine may take to describe containers.
+/// How long Docker Engine may take to describe containers.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// One of Weave Net's.
+/// A container of Weave Net.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Container {
     pub(crate) engine: String,
     pub(crate) id: String,
     pub(crate) name: String,
-    /// When it was found.
+    /// Whether it was running when it was found.
     pub(crate) was_running: bool,
-    /// As the engine writes it.
+    /// The restart policy, in Docker Engine's format.
     pub(crate) restart_policy: Value,
 }
 
-/// Where the engine itself is: after `weave env` clients talk to Weave Net's proxy, which is about to end.
+/// Returns the address of Docker Engine itself. After `weave env`, clients talk to Weave Net's proxy, which is about to end.
 pub(crate) fn address() -> String {
     let is_proxied = std::env::var_os("ORIG_DOCKER_HOST").is_some();
-    let told = variables::read(if is_proxied {
+    let configured = variables::read(if is_proxied {
         "ORIG_DOCKER_HOST"
     } else {
         "DOCKER_HOST"
     });
-    told.unwrap_or_else(|| daemon::base::config::DEFAULT_DOCKER_ADDRESS.to_owned())
+    configured.unwrap_or_else(|| daemon::base::config::DEFAULT_DOCKER_ADDRESS.to_owned())
 }
 
-/// All it says of a container; `None` if there is no such one, or no engine on this host.
+/// Inspects a container. Returns `None` if it does not exist, or if this host has no Docker Engine.
 pub(crate) fn describe(engine: &str, container: &str) -> anyhow::Result<Option<Value>> {
     let is_name = container
         .chars()
         .all(|letter| letter.is_ascii_alphanumeric() || "_.-".contains(letter));
     anyhow::ensure!(is_name, "{container:?} is not a valid container name");
+
     match call(engine, "GET", &format!("{container}/json"), None) {
         Err(error) if is_absent(&error) => Ok(None),
         body => body?
@@ -69,7 +70,7 @@ pub(crate) fn running_containers(engine: &str) -> anyhow::Result<Vec<String>> {
     Ok(ids.map(str::to_owned).collect())
 }
 
-/// Returns the group that may use the engine's socket besides root, if there is one.
+/// Returns the group that may use Docker Engine's socket besides root, if there is one.
 pub(crate) fn group(engine: &str) -> Option<String> {
     const GROUP_WRITES: u32 = 0o020;
 
@@ -92,27 +93,27 @@ impl Container {
         self.restart_policy["Name"] == "always"
     }
 
-    /// Keeps Docker from starting the container. Returns whether it is there.
+    /// Keeps Docker from starting the container. Returns whether it exists.
     pub(crate) fn disable_restart(&self) -> anyhow::Result<bool> {
         self.set_restart_policy(&json!({ "Name": "no" }))
     }
 
-    /// Whether it is there.
+    /// Sets the restart policy. Returns whether the container exists.
     pub(crate) fn set_restart_policy(&self, policy: &Value) -> anyhow::Result<bool> {
         let update = || self.post("update", Some(json!({ "RestartPolicy": policy })));
-        // It is refused while the container ends, which a takeover that was killed may have asked for.
+        // Docker refuses an update while the container is stopping, as it may be after a takeover was killed.
         update().or_else(|_| {
-            std::thread::sleep(ENDING);
+            std::thread::sleep(UPDATE_RETRY_DELAY);
             update()
         })
     }
 
-    /// Likewise.
+    /// Stops the container. Returns whether it exists.
     pub(crate) fn stop(&self) -> anyhow::Result<bool> {
         self.post("stop?t=10", None)
     }
 
-    /// Likewise.
+    /// Starts the container. Returns whether it exists.
     pub(crate) fn start(&self) -> anyhow::Result<bool> {
         self.post("start", None)
     }
@@ -122,6 +123,7 @@ impl Container {
     }
 }
 
+/// Sends a request for a path below `/containers`. Returns the body of the response, or `None` for 404.
 fn call(
     engine: &str,
     method: &str,
@@ -135,21 +137,23 @@ fn call(
     let body = body.map(|body| body.to_string());
     let body = body.as_deref().map(|body| ("application/json", body));
     let path = format!("/containers/{path}");
-    let answer = if method == "GET" {
+
+    let response = if method == "GET" {
         endpoint.probe(&path, QUERY_TIMEOUT)
     } else {
         endpoint.request(method, &path, None, body)
     };
-    let answer = answer.context("querying Docker")?;
-    match answer.status {
-        // Or it is so already.
-        200..300 | 304 => Ok(Some(answer.body)),
+    let response = response.context("querying Docker")?;
+    match response.status {
+        // 304 means that the container already is in the requested state.
+        200..300 | 304 => Ok(Some(response.body)),
         404 => Ok(None),
-        _ => bail!("Docker refused: {}", answer.body.trim()),
+        _ => bail!("Docker refused: {}", response.body.trim()),
     }
 }
 
-/// An engine that has a socket and does not answer may start Weave Net at any time: that is an error.
+/// Returns whether Docker Engine has no socket. One that has a socket but does not respond is an error, because it may start
+/// Weave Net at any time.
 fn is_absent(error: &anyhow::Error) -> bool {
     matches!(error.downcast_ref(), Some(RequestError::Connect { source, .. }) if source.kind() == std::io::ErrorKind::NotFound)
 }

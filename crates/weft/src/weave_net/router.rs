@@ -8,35 +8,34 @@ use zeroize::Zeroizing;
 
 use super::engine::{self, Container};
 
-/// What its process is called.
+/// The name of the router's process.
 const PROGRAM: &str = "weaver";
 
-/// Never printed: words and environment may have the passphrase.
+/// A Weave Net router. It is never printed, because its arguments and environment may contain the passphrase.
 pub(crate) struct Router {
     pub(crate) container: Option<Container>,
-    /// Its arguments.
-    pub(crate) words: Zeroizing<Vec<String>>,
+    pub(crate) arguments: Zeroizing<Vec<String>>,
     environment: Zeroizing<Vec<String>>,
-    /// Its paths and ours for the same directories.
+    /// The path of each mounted directory, as the router sees it and on the host.
     pub(crate) mounts: Vec<(PathBuf, PathBuf)>,
-    /// Where its relative paths begin.
+    /// The router's working directory.
     directory: PathBuf,
 }
 
 impl Router {
-    /// That of the container of this name, else any that runs.
+    /// Returns the router in the container with this name, or else any running router.
     pub(crate) fn find(name: &str) -> anyhow::Result<Option<Self>> {
         let of_container = Self::of_name(&engine::address(), name)?;
         Ok(of_container.or_else(|| processes().into_iter().find_map(Self::of_process)))
     }
 
-    /// That of a container, or whatever else that has.
+    /// Inspects the container with this name or ID. It need not run a router.
     pub(crate) fn of_name(engine: &str, name: &str) -> anyhow::Result<Option<Self>> {
         Ok(engine::describe(engine, name)?
-            .map(|described| Self::of_container(engine.to_owned(), &described)))
+            .map(|description| Self::of_container(engine.to_owned(), &description)))
     }
 
-    /// Those that run, whoever started them.
+    /// Returns the running routers, whoever started them.
     pub(crate) fn running() -> Vec<Self> {
         processes()
             .into_iter()
@@ -52,21 +51,22 @@ impl Router {
         values.next_back().filter(|value| !value.is_empty())
     }
 
-    /// Our path for one of its own; `None` if that is inside its container alone.
-    pub(crate) fn our_path(&self, its: &str) -> Option<PathBuf> {
-        let its = self.directory.join(its);
-        let below = self
-            .mounts
-            .iter()
-            .filter_map(|(theirs, ours)| Some((ours, its.strip_prefix(theirs).ok()?)));
-        let (ours, rest) = below.min_by_key(|(_, rest)| rest.components().count())?;
-        Some(ours.components().chain(rest.components()).collect())
+    /// Translates a path of the router to the host's. Returns `None` if it exists only inside the container.
+    pub(crate) fn host_path(&self, path: &str) -> Option<PathBuf> {
+        let path = self.directory.join(path);
+        let mounts = self.mounts.iter().filter_map(|(destination, source)| {
+            Some((source, path.strip_prefix(destination).ok()?))
+        });
+
+        // The innermost mount hides the others.
+        let (source, rest) = mounts.min_by_key(|(_, rest)| rest.components().count())?;
+        Some(source.components().chain(rest.components()).collect())
     }
 
-    fn of_container(engine: String, described: &Value) -> Self {
+    fn of_container(engine: String, description: &Value) -> Self {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let list = |pointer| {
-            described
+            description
                 .pointer(pointer)
                 .and_then(Value::as_array)
                 .into_iter()
@@ -78,18 +78,21 @@ impl Router {
                 text(&mount["Source"]).into(),
             )
         };
+
         Self {
             container: Some(Container {
                 engine,
-                id: text(&described["Id"]),
-                name: text(&described["Name"]).trim_start_matches('/').to_owned(),
-                was_running: described["State"]["Running"] == true,
-                restart_policy: described["HostConfig"]["RestartPolicy"].clone(),
+                id: text(&description["Id"]),
+                name: text(&description["Name"])
+                    .trim_start_matches('/')
+                    .to_owned(),
+                was_running: description["State"]["Running"] == true,
+                restart_policy: description["HostConfig"]["RestartPolicy"].clone(),
             }),
-            words: Zeroizing::new(list("/Args").map(text).collect()),
+            arguments: Zeroizing::new(list("/Args").map(text).collect()),
             environment: Zeroizing::new(list("/Config/Env").map(text).collect()),
             mounts: list("/Mounts").map(mount).collect(),
-            directory: Path::new("/").join(text(&described["Config"]["WorkingDir"])),
+            directory: Path::new("/").join(text(&description["Config"]["WorkingDir"])),
         }
     }
 
@@ -107,9 +110,10 @@ impl Router {
                     .collect(),
             ))
         };
+
         Some(Self {
             container: None,
-            words: list("cmdline", 1)?,
+            arguments: list("cmdline", 1)?,
             environment: list("environ", 0)?,
             mounts: vec![("/".into(), "/".into())],
             directory: std::fs::read_link(format!("/proc/{pid}/cwd")).ok()?,
@@ -117,15 +121,16 @@ impl Router {
     }
 }
 
-/// Those of routers in our network namespace.
+/// Returns the process IDs of the routers in our network namespace.
 pub(crate) fn processes() -> Vec<u32> {
     let namespace = |netns: Result<Netns, _>| netns.ok().map(|netns| netns.identity());
-    let ours = namespace(Netns::current());
+    let own_namespace = namespace(Netns::current());
     let is_router = |pid: &u32| {
         std::fs::read_to_string(format!("/proc/{pid}/comm"))
             .is_ok_and(|name| name.trim_end() == PROGRAM)
-            && namespace(Netns::of_process(*pid)) == ours
+            && namespace(Netns::of_process(*pid)) == own_namespace
     };
+
     let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
     entries
         .filter_map(|entry| entry.file_name().to_str()?.parse().ok())

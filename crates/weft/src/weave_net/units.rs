@@ -60,6 +60,7 @@ impl Unit {
         dependents.retain(|name| name.ends_with(".service"));
         dependents.sort();
         dependents.dedup();
+
         Self {
             name: String::from_iter(words("Id")),
             definition,
@@ -86,7 +87,7 @@ impl Unit {
         })
     }
 
-    /// Returns a script of the unit that does this with the router. A drop-in cannot change what a script does.
+    /// Returns a script of the unit that has this role for the router. A drop-in cannot change what a script does.
     pub(crate) fn script_with(&self, role: Role) -> Option<&str> {
         let has_role = |line: &String| service_unit::role(line, &self.container) == Some(role);
         let found = self.scripts().find(|(_, lines)| lines.iter().any(has_role));
@@ -100,11 +101,11 @@ impl Unit {
 
     /// Returns the `weave` command that the unit launches with, if that is still Weave Net's script.
     pub(crate) fn weave_net_command(&self) -> Option<PathBuf> {
-        let of_scripts = Vec::from_iter(self.scripts().flat_map(|(_, lines)| lines));
+        let script_lines = Vec::from_iter(self.scripts().flat_map(|(_, lines)| lines));
         let commands = self
             .definition
             .start_commands()
-            .chain(of_scripts.iter().map(String::as_str));
+            .chain(script_lines.iter().map(String::as_str));
         commands
             .filter_map(service_unit::launcher)
             .find_map(|program| {

@@ -104,7 +104,7 @@ impl UsageError {
             (_, Self::Conflict([one, other])) => {
                 format!("{one} and {other} cannot be used together")
             }
-            (_, Self::NotText(at)) => format!("argument {at} is not valid UTF-8"),
+            (_, Self::NotText(position)) => format!("argument {position} is not valid UTF-8"),
             (_, Self::Other(message)) => message.clone(),
         }
     }

@@ -1,5 +1,5 @@
-//! Verbs and flags of Weave Net that have nothing to act on here: accepted so that scripts go on
-//! working, and named in one line where their absence can be noticed.
+//! The verbs and flags of Weave Net that have no effect in Weft. The flags are accepted so that scripts keep
+//! working, with a one-line warning if the difference can be noticed.
 
 use clap::{Arg, ArgAction, ArgMatches, Command};
 
@@ -10,7 +10,7 @@ use crate::base::argv0::CalledAs;
 enum Absence {
     /// Its service no longer exists anywhere.
     Gone,
-    /// Nobody can notice.
+    /// The difference cannot be noticed.
     Unnoticed,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct AbsentFlags {
 }
 
 impl AbsentFlags {
-    /// A line for the operator about each whose absence can be noticed.
+    /// Returns a warning for each given flag whose lack of effect can be noticed.
     pub(crate) fn warnings(&self) -> &[String] {
         &self.warnings
     }
@@ -63,9 +63,9 @@ impl Flag {
             None => matches.get_one::<bool>(name).copied(),
         };
         let dashes = if name.len() == 1 { "-" } else { "--" };
-        let says = |why: &str| format!("WARNING: {dashes}{name} has no effect: {why}");
+        let warning = |why: &str| format!("WARNING: {dashes}{name} has no effect: {why}");
         match absence {
-            Absence::Gone => is_asked.map(|_| says("the service no longer exists")),
+            Absence::Gone => is_asked.map(|_| warning("the service no longer exists")),
             Absence::Unnoticed => None,
         }
     }

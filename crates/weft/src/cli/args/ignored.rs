@@ -11,13 +11,14 @@ pub(super) fn without_extra_words(program: CalledAs, words: &[String]) -> Vec<St
     let after_verb = words
         .iter()
         .position(|word| !word.starts_with('-'))
-        .map_or(0, |at| at + 1);
+        .map_or(0, |index| index + 1);
     let (head, rest) = words.split_at(after_verb);
     let means = |word: &str, known: &str| {
         let is_typo = || strsim::damerau_levenshtein(word, known) <= TYPO_DISTANCE_MAX;
         word == known || program == CalledAs::Weft && is_typo()
     };
     let is_action = |word: &String| ["check", "schema"].iter().any(|action| means(word, action));
+
     let own_flag = match head.last().map(String::as_str) {
         _ if rest == ["-h"] => return words.to_vec(),
         Some("env") => Some("restore"),
@@ -26,6 +27,7 @@ pub(super) fn without_extra_words(program: CalledAs, words: &[String]) -> Vec<St
         Some("config") if !rest.iter().any(is_action) => None,
         _ => return words.to_vec(),
     };
+
     let is_kept = |word: &&String| {
         let name = word
             .trim_start_matches('-')

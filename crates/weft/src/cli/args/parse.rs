@@ -1,8 +1,8 @@
-//! From words to the types of the declaration, by Weave Net's conventions.
+//! Parses the command line into the declared types, by Weave Net's conventions.
 //!
 //! Weave Net takes `--flag value` and `--flag=value`, with one dash or two, `--switch[=bool]`, flags before,
-//! between and after other words, and the last of several. clap takes a narrower language, so words
-//! are brought into it by one step that knows nothing but the declaration.
+//! between and after other arguments, and the last of repeated flags. clap accepts less, so one step first
+//! rewrites the arguments to clap's syntax, using only the declaration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -17,11 +17,11 @@ use crate::base::argv0::CalledAs;
 use crate::base::error::UsageError;
 use crate::base::variables;
 
-/// A command line that is understood.
+/// A parsed command line.
 pub(crate) struct Invocation {
     /// The verb's name.
     pub(crate) name: String,
-    /// What is to be done.
+    /// The verb, with its arguments.
     pub(crate) verb: Verb,
     /// The flags that were typed.
     pub(crate) given: Given,
@@ -29,24 +29,24 @@ pub(crate) struct Invocation {
     pub(crate) json: bool,
 }
 
-/// What stands for the words that are no flags.
+/// The name under which the positional arguments are treated like a flag.
 pub(crate) const PEERS: &str = "peers";
 
-/// The flags on the command line by name, with the values that count: what was typed, not what it means.
+/// The flags on the command line by name, with their effective values as they were typed.
 #[derive(Default)]
 pub(crate) struct Given {
     flags: BTreeMap<String, Vec<String>>,
-    /// Those that were not typed but come from the file of settings; perhaps [`PEERS`].
+    /// The flags that were not typed but come from the settings file. They may include [`PEERS`].
     pub(crate) from_file: BTreeSet<String>,
 }
 
 impl Given {
-    /// Whether a flag was given.
+    /// Returns whether a flag was given.
     pub(crate) fn has(&self, name: &str) -> bool {
         self.flags.contains_key(name)
     }
 
-    /// The values of one; none if it was not.
+    /// Returns the values of a flag, or none if it was not given.
     pub(crate) fn values(&self, name: &str) -> &[String] {
         self.flags.get(name).map_or(&[], Vec::as_slice)
     }
@@ -79,22 +79,19 @@ impl Given {
         format!("map[{}]", Vec::from_iter(flags).join(" "))
     }
 
-    /// The command line again, without the flags named, and without what the file says: that is read anew.
-    pub(crate) fn without(&self, names: &[&str], words: &[String]) -> Vec<String> {
-        let mut again: Vec<String> = self
+    /// Rebuilds the command line without the flags in `names`. Settings from the file are left out, because it is read again.
+    pub(crate) fn without(&self, names: &[&str], peers: &[String]) -> Vec<String> {
+        let mut arguments: Vec<String> = self
             .flags
             .iter()
             .filter(|(name, _)| !names.contains(&name.as_str()) && !self.from_file.contains(*name))
-            .flat_map(|(name, values)| values.iter().map(move |v| format!("--{name}={v}")))
+            .flat_map(|(name, values)| values.iter().map(move |value| format!("--{name}={value}")))
             .collect();
-        again.push("--".to_owned());
-        again.extend(
-            words
-                .iter()
-                .filter(|_| !self.from_file.contains(PEERS))
-                .cloned(),
-        );
-        again
+        arguments.push("--".to_owned());
+        if !self.from_file.contains(PEERS) {
+            arguments.extend_from_slice(peers);
+        }
+        arguments
     }
 
     fn read(verb: &Command, matches: &ArgMatches) -> Self {
@@ -104,7 +101,11 @@ impl Given {
                 return None;
             }
             let values = matches.get_raw(id)?;
-            let values: Vec<String> = values.map(|v| v.to_string_lossy().into_owned()).collect();
+            let values: Vec<String> = values
+                .map(|value| value.to_string_lossy().into_owned())
+                .collect();
+
+            // Of a flag that is not a list, only the last value counts.
             let is_list = matches!(arg.get_action(), ArgAction::Append);
             let first = if is_list { 0 } else { values.len() - 1 };
             Some((name(arg)?, values[first..].to_vec()))
@@ -116,33 +117,34 @@ impl Given {
     }
 }
 
-/// A wrong use, and of which verb.
+/// A usage error, with what is known about the command.
 pub(crate) struct WrongUse {
-    /// The verb, as far as there is one.
+    /// The verb, if one was recognised or attempted.
     pub(crate) verb: Option<String>,
-    /// Whether it is to be told in JSON.
+    /// Whether the error is to be printed as JSON.
     pub(crate) json: bool,
     /// What is wrong.
     pub(crate) mistake: UsageError,
 }
 
-/// Where the values of variables of the environment come from.
+/// A function that looks up an environment variable.
 pub(crate) type Environment<'a> = &'a dyn Fn(&OsStr) -> Option<OsString>;
 
-/// Takes a command line apart.
+/// Parses a command line.
 pub(crate) fn parse(
     program: CalledAs,
     words: &[String],
     environment: Environment<'_>,
 ) -> Result<Invocation, Box<WrongUse>> {
-    let grammar = declaration(program).mut_arg("json", |arg| convention(arg, None));
+    let grammar = declaration(program).mut_arg("json", |arg| apply_conventions(arg, None));
     let mut grammar = grammar.mut_subcommands(|verb| {
         verb.mut_args(|arg| {
             let value = variable(&arg, environment);
-            convention(arg, value)
+            apply_conventions(arg, value)
         })
     });
     grammar.build();
+
     let line = Line::read(&grammar, &without_extra_words(program, words));
     let json = line.wants_json();
     let declared = declaration(program);
@@ -150,13 +152,14 @@ pub(crate) fn parse(
         .verb
         .as_deref()
         .and_then(|name| declared.find_subcommand(name));
-    if let Some(name) = verb.and_then(|verb| unreadable(verb, environment)) {
+    if let Some(name) = verb.and_then(|verb| non_utf8_variable(verb, environment)) {
         return Err(Box::new(WrongUse {
             mistake: UsageError::VariableNotText(name),
             verb: line.verb,
             json,
         }));
     }
+
     let matches = match grammar.try_get_matches_from_mut(&line.words) {
         Ok(matches) => matches,
         Err(error) if error.kind() == ErrorKind::DisplayHelp => {
@@ -176,6 +179,7 @@ pub(crate) fn parse(
             }));
         }
     };
+
     let (name, given) = match matches.subcommand() {
         Some((name, matches)) => {
             let verb = grammar.find_subcommand(name);
@@ -199,13 +203,13 @@ pub(crate) fn parse(
     }
 }
 
-/// The value of the variable that stands for a flag. An empty one counts as absent, but for the one
-/// that the original switches a listener off by.
+/// Returns the value of the variable that stands for a flag. An empty one counts as absent, except for the status address,
+/// where it turns the listener off as in Weave Net.
 pub(crate) fn variable(arg: &Arg, environment: Environment<'_>) -> Option<OsString> {
     named_variable(arg, environment).map(|(_, value)| value)
 }
 
-/// The same with the name of the variable that has the value.
+/// Like [`variable`], and also returns the name of the variable that has the value.
 fn named_variable<'a>(arg: &'a Arg, environment: Environment<'_>) -> Option<(&'a OsStr, OsString)> {
     let name = arg.get_env()?;
     let alias = (name == variables::PASSWORD).then(|| variables::PASSWORD_ALIAS.name.as_ref());
@@ -214,8 +218,8 @@ fn named_variable<'a>(arg: &'a Arg, environment: Environment<'_>) -> Option<(&'a
     names.find_map(|name| Some((name, environment(name).filter(counts)?)))
 }
 
-/// A variable of this verb that is no text.
-fn unreadable(verb: &Command, environment: Environment<'_>) -> Option<OsString> {
+/// Returns the name of a variable of this verb whose value is not UTF-8.
+fn non_utf8_variable(verb: &Command, environment: Environment<'_>) -> Option<OsString> {
     let mut found = verb
         .get_arguments()
         .filter_map(|arg| named_variable(arg, environment));
@@ -223,9 +227,9 @@ fn unreadable(verb: &Command, environment: Environment<'_>) -> Option<OsString> 
     Some(name.to_owned())
 }
 
-/// A flag as the original takes it, with the value of its variable. A switch may be given a value; its
-/// variable switches it on by being there.
-fn convention(arg: Arg, variable: Option<OsString>) -> Arg {
+/// Makes a flag behave as in Weave Net, with the value of its variable as the default. A switch accepts a value, and is on
+/// whenever its variable is set.
+fn apply_conventions(arg: Arg, variable: Option<OsString>) -> Arg {
     // What clap itself found in the environment does not count.
     let arg = arg.env(None);
     if is_switch(&arg) {
@@ -247,7 +251,7 @@ pub(crate) fn is_switch(arg: &Arg) -> bool {
     matches!(arg.get_action(), ArgAction::SetTrue)
 }
 
-/// The spellings the original accepts.
+/// Parses the spellings of a boolean that Weave Net accepts.
 fn boolean(text: &str) -> Result<bool, &'static str> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
@@ -256,7 +260,7 @@ fn boolean(text: &str) -> Result<bool, &'static str> {
     }
 }
 
-/// A flag's name without its dashes; words that are not flags have none.
+/// Returns a flag's name without its dashes, or `None` for a positional argument.
 pub(crate) fn name(arg: &Arg) -> Option<String> {
     match arg.get_long() {
         Some(long) => Some(long.to_owned()),
@@ -264,7 +268,7 @@ pub(crate) fn name(arg: &Arg) -> Option<String> {
     }
 }
 
-/// A command line in clap's language, and what was typed for each word of it.
+/// A command line in clap's syntax, and what was typed for each word of it.
 struct Line {
     /// The name of the program, and the words.
     words: Vec<String>,
@@ -303,7 +307,7 @@ impl Line {
                         command = verb;
                         continue;
                     }
-                    // Before the verb nothing is a flag that we do not know.
+                    // Before the verb, an unknown flag is treated as the verb.
                     Spelling::Unknown(_) if line.verb.is_none() => {}
                     Spelling::Unknown(flag) => {
                         line.push_flag(word, &flag, value);
@@ -311,23 +315,26 @@ impl Line {
                     }
                 }
             }
+
+            // The first positional argument is the verb.
             line.push(word, word.clone());
             if line.verb.is_some() {
                 continue;
             }
-            line.verb = Some(named(word).to_owned());
+            line.verb = Some(without_value(word).to_owned());
             match grammar.find_subcommand(word) {
                 Some(verb) => command = verb,
                 None => break,
             }
         }
+
         for word in rest {
             line.push(word, word.clone());
         }
         line
     }
 
-    /// Whether `--json` is among the flags, before the verb or behind it: that is known of a wrong use too.
+    /// Returns whether `--json` is among the flags, before or after the verb. This also works for an invalid command line.
     fn wants_json(&self) -> bool {
         let flags = self.words.iter().take_while(|word| *word != "--");
         let value = |word: &String| match word.strip_prefix("--json")? {
@@ -349,29 +356,33 @@ impl Line {
         self.words.push(word);
     }
 
-    /// The flag as it was typed, without its value; `None` if it was not.
+    /// Returns the flag as it was typed, without its value, or `None` if it was not given.
     fn typed(&self, flag: &str) -> Option<&str> {
-        let is_it = |word: &&String| word.split('=').next() == Some(flag);
-        let at = self.words.iter().position(|word| is_it(&word))?;
-        self.typed[at].split('=').next()
+        let index = self
+            .words
+            .iter()
+            .position(|word| word.split('=').next() == Some(flag))?;
+        self.typed[index].split('=').next()
     }
 
     fn mistake(&self, error: &clap::Error, root: &Command, verb: Option<&Command>) -> UsageError {
         let invalid = text(error, ContextKind::InvalidArg).unwrap_or_default();
-        // `--port <PORT>`, `--replace[=<REPLACE>]`, `[SECTION]`, `<PEER>...`
+        // clap writes the argument as in `--port <PORT>`, `--replace[=<REPLACE>]`, `[SECTION]`, `<PEER>...`
         let flag = invalid.split([' ', '=', '[']).next().unwrap_or_default();
         let is_flag = flag.starts_with('-');
         let typed = self.typed(flag).filter(|_| is_flag).map(str::to_owned);
         let value = text(error, ContextKind::InvalidValue).unwrap_or_default();
+
         let Some(verb) = verb else {
             return UsageError::Verb {
                 word: self.verb.clone().unwrap_or_default(),
                 suggestion: closest_verb(root, self.verb.as_deref().unwrap_or_default(), error),
             };
         };
-        let is_this =
+        let is_invalid_flag =
             |arg: &&Arg| name(arg).is_some_and(|name| flag.trim_start_matches('-') == name);
-        let arg = verb.get_arguments().find(is_this);
+        let arg = verb.get_arguments().find(is_invalid_flag);
+
         match (error.kind(), typed) {
             (ErrorKind::UnknownArgument, typed) if is_flag => UsageError::Flag {
                 flag: typed.unwrap_or_else(|| flag.to_owned()),
@@ -397,9 +408,9 @@ impl Line {
             (ErrorKind::ArgumentConflict, _) => {
                 let other = text(error, ContextKind::PriorArg).unwrap_or_default();
                 // Clap writes `--flag <VALUE>`, `--switch[=<VALUE>]` and `[WORD]`.
-                let mut flags = [&invalid, &other].map(|it| {
-                    let mut words = it.split([' ', '[', ']', '<', '>']);
-                    words.find(|it| !it.is_empty()).unwrap_or_default()
+                let mut flags = [&invalid, &other].map(|argument| {
+                    let mut words = argument.split([' ', '[', ']', '<', '>']);
+                    words.find(|word| !word.is_empty()).unwrap_or_default()
                 });
                 flags.sort_unstable();
                 UsageError::Conflict(flags.map(str::to_owned))
@@ -409,13 +420,13 @@ impl Line {
     }
 }
 
-/// What the text behind the dashes of a flag stands for.
+/// What the text after the dashes of a flag stands for.
 enum Spelling<'a> {
     /// A flag, as clap writes it.
     Flag { flag: String, wants_value: bool },
-    /// A verb in the clothes of a flag: `--version`.
+    /// A verb that is written like a flag, such as `--version`.
     Verb(&'a Command),
-    /// Nothing known, as clap would write it.
+    /// An unknown flag, as clap would write it.
     Unknown(String),
 }
 
@@ -441,6 +452,7 @@ impl<'a> Spelling<'a> {
                 };
             }
         }
+
         let is_verb = |verb: &&Command| {
             let letter = verb.get_short_flag().map(String::from);
             verb.get_long_flag() == Some(body) || letter.as_deref() == Some(body)
@@ -452,21 +464,21 @@ impl<'a> Spelling<'a> {
     }
 }
 
-/// One dash before a letter, two before a word.
+/// Prefixes a letter with one dash, and a longer name with two.
 fn dashed(name: &str) -> String {
     let dashes = if name.chars().count() == 1 { "-" } else { "--" };
     format!("{dashes}{name}")
 }
 
-/// What a word is called in a message: what follows a flag's `=` may be a passphrase.
-fn named(word: &str) -> &str {
+/// Returns an argument as an error may show it. What follows a flag's `=` is removed, because it may be a passphrase.
+fn without_value(word: &str) -> &str {
     match word.split_once('=') {
         Some((flag, _)) if flag.starts_with('-') => flag,
         Some(_) | None => word,
     }
 }
 
-/// Name and value of a flag; `None` for words, a lone dash and negative numbers included.
+/// Splits a flag into its name and value. Returns `None` for other arguments, including a lone dash and negative numbers.
 fn split_flag(word: &str) -> Option<(&str, Option<&str>)> {
     let body = match word.strip_prefix("--") {
         Some(body) => body,
@@ -480,12 +492,12 @@ fn split_flag(word: &str) -> Option<(&str, Option<&str>)> {
     }
 }
 
-/// Whether an argument is a switch by our conventions.
+/// Returns whether an argument is a switch, after [`apply_conventions`].
 fn takes_boolean(arg: &Arg) -> bool {
     arg.is_require_equals_set()
 }
 
-/// `PEER` out of `<PEER>...`, as we write it: `peer`.
+/// Converts clap's `<PEER>...` to `peer`, as messages write it.
 fn placeholder(invalid: &str) -> String {
     let inner: String = invalid
         .chars()
@@ -502,8 +514,8 @@ fn closest_verb(root: &Command, word: &str, error: &clap::Error) -> Option<Strin
         .get_subcommands()
         .filter(|verb| !verb.is_hide_set())
         .map(Command::get_name);
-    let candidates =
-        visible.filter(|name| distance(name) == 1 || similar.iter().any(|it| it == name));
+    let candidates = visible
+        .filter(|name| distance(name) == 1 || similar.iter().any(|suggestion| suggestion == name));
     candidates
         .min_by_key(|name| (!name.starts_with(word), distance(name)))
         .map(str::to_owned)

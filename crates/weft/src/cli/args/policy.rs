@@ -48,9 +48,9 @@ impl AttachPolicyFlags {
     /// Returns the options that the flags stand for.
     pub(crate) fn keys(self) -> Keys {
         let [audit, unbound, other_networks] =
-            [self.audit, self.unbound, self.other_networks].map(|it| Some(it?.to_string()));
+            [self.audit, self.unbound, self.other_networks].map(|switch| Some(switch?.to_string()));
         let [ingress, egress] =
-            [self.ingress, self.egress].map(|it| (!it.is_empty()).then(|| it.join(" ")));
+            [self.ingress, self.egress].map(|rules| (!rules.is_empty()).then(|| rules.join(" ")));
         let all = [
             (INGRESS, ingress),
             (EGRESS, egress),

@@ -15,13 +15,14 @@ pub(super) fn installation(setup: &Setup, args: &DoctorArgs) -> Check {
     let root =
         crate::kubernetes::node_root().unwrap_or_else(|| setup.config.host.host_root.clone());
     let [bin_dir, conf_dir] = [&args.cni_bin_dir, &args.cni_conf_dir]
-        .map(|it| root.join(it.strip_prefix("/").unwrap_or(it)));
+        .map(|directory| root.join(directory.strip_prefix("/").unwrap_or(directory)));
     let problems = install::problems(&bin_dir, &conf_dir);
     let mut mistakes = install::mistakes(&conf_dir);
     mistakes.extend(install::mistakes(&root.join(NOMAD_CONF_DIR)));
     if problems.is_none() && mistakes.is_empty() {
         return skipped("cni", "not set up");
     }
+
     let all = problems.into_iter().flatten().chain(mistakes);
     check(
         "cni",

@@ -65,10 +65,10 @@ fn ask_docker(setup: &Setup) -> Option<Vec<Listed>> {
         .flag("docker-api")
         .or(setup.config.host.docker_address.as_deref())?;
     let socket = address.strip_prefix("unix://").unwrap_or(address);
-    let answer = Endpoint::Unix(socket.into())
+    let response = Endpoint::Unix(socket.into())
         .probe("/containers/json?all=1", TIMEOUT)
         .ok()?;
-    serde_json::from_str(&answer.body).ok()
+    serde_json::from_str(&response.body).ok()
 }
 
 /// Compose names a project after its directory, so a listed one without containers may run here under another name.

@@ -31,34 +31,39 @@ pub(super) fn ask(program: CalledAs) -> (Check, Option<Daemon>, bool) {
             is_running,
         )
     };
-    let answer = get("/v1/pulse")
+
+    let response = get("/v1/pulse")
         .and_then(|_| client::send(|daemon| daemon.probe("/v1/status", STATUS_TIMEOUT)));
-    if let Some(status) = answer
+    if let Some(status) = response
         .as_ref()
         .ok()
-        .and_then(|it| serde_json::from_str::<Status>(&it.body).ok())
+        .and_then(|response| serde_json::from_str::<Status>(&response.body).ok())
     {
         // Release 0.1.0 has no such route.
         let flags = get("/v1/settings")
             .ok()
-            .and_then(|it| serde_json::from_str(&it.body).ok());
+            .and_then(|response| serde_json::from_str(&response.body).ok());
         let note = format!(
             "version {} runs and reports no health condition",
             status.version
         );
         return (
             check("daemon", note, status.troubles.clone()),
-            Some((status, flags.unwrap_or_default())),
+            Some(Daemon {
+                status,
+                flags: flags.unwrap_or_default(),
+            }),
             true,
         );
     }
+
     // A successor that fails to take over logs a fatal error too, but the daemon then still listens, or was stopped later.
     let is_gone =
-        matches!(answer, Err(RequestError::Connect { .. })) && !is_stopped_by_user(&state_dir());
+        matches!(response, Err(RequestError::Connect { .. })) && !is_stopped_by_user(&state_dir());
     match (
         Lock::holder(&state_dir()),
         diagnose::last_fatal_error().filter(|_| is_gone),
-        answer,
+        response,
     ) {
         (_, Some(error), _) => failed(
             Kind::DaemonCrashed,

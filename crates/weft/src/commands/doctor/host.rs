@@ -22,7 +22,7 @@ const FREE_BYTES_MIN: u64 = 16 << 20;
 
 pub(super) fn links() -> Vec<Link> {
     Netlink::open()
-        .and_then(|mut it| it.links())
+        .and_then(|mut netlink| netlink.links())
         .unwrap_or_default()
 }
 
@@ -40,13 +40,17 @@ pub(super) fn kernel(setup: &Setup) -> Check {
             );
         }
     };
-    let findings = missing.into_iter().map(|it| {
-        let kind = if it.is_needed {
+
+    let findings = missing.into_iter().map(|failure| {
+        let kind = if failure.is_needed {
             Kind::KernelFeatureMissing
         } else {
             Kind::FastdpHindered
         };
-        finding(kind, format!("cannot use {}: {}", it.feature, it.error))
+        finding(
+            kind,
+            format!("cannot use {}: {}", failure.feature, failure.error),
+        )
     });
     let fastdp = if with_fastdp {
         ", the fast datapath"
@@ -64,6 +68,7 @@ pub(super) fn ports(setup: &Setup) -> Check {
     if setup.is_running {
         return skipped("ports", "a daemon runs");
     }
+
     let config = &setup.config;
     let router = SocketAddr::new(
         config
@@ -72,18 +77,21 @@ pub(super) fn ports(setup: &Setup) -> Check {
             .unwrap_or_else(|| Ipv4Addr::UNSPECIFIED.into()),
         config.mesh.port,
     );
+
     // The kernel keeps the tunnels of a killed daemon, and with them their ports.
-    let has_tunnels = links().iter().any(|it| {
-        matches!(it.kind, LinkKind::Vxlan | LinkKind::Wireguard)
+    let has_tunnels = links().iter().any(|link| {
+        matches!(link.kind, LinkKind::Vxlan | LinkKind::Wireguard)
             && ["vethwe", "weft-"]
                 .iter()
-                .any(|ours| it.name.starts_with(ours))
+                .any(|prefix| link.name.starts_with(prefix))
     });
-    let last = router.port().saturating_add(if has_tunnels {
+    // The ports after the router's are those of VXLAN and, with a passphrase, of WireGuard.
+    let tunnel_ports = if has_tunnels {
         0
     } else {
         1 + u16::from(config.mesh.password.is_some())
-    });
+    };
+    let last = router.port().saturating_add(tunnel_ports);
     let udp = (router.port()..=last).map(|port| {
         (
             "UDP",
@@ -92,6 +100,7 @@ pub(super) fn ports(setup: &Setup) -> Check {
             UdpSocket::bind((router.ip(), port)).err(),
         )
     });
+
     let http = [
         (&config.http.control, "another --http-addr"),
         (&config.http.status, "another --status-addr"),
@@ -109,10 +118,11 @@ pub(super) fn ports(setup: &Setup) -> Check {
             TcpListener::bind(address).err(),
         )
     });
+
     let taken = tcp.chain(udp).filter(|(.., error)| {
         error
             .as_ref()
-            .is_some_and(|it| it.kind() == ErrorKind::AddrInUse)
+            .is_some_and(|error| error.kind() == ErrorKind::AddrInUse)
     });
     let findings = taken.map(|(protocol, port, flag, _)| Trouble {
         remedy: Kind::PortInUse.remedy_with(&[("port", &port), ("alternative", &flag)]),
@@ -126,8 +136,8 @@ pub(super) fn firewall(setup: &Setup) -> Check {
     let mut connections = setup
         .daemon
         .iter()
-        .flat_map(|(status, _)| &status.connections);
-    if connections.any(|it| it.state == "established") {
+        .flat_map(|daemon| &daemon.status.connections);
+    if connections.any(|link| link.state == "established") {
         return skipped(
             "firewall",
             "a peer is connected; 'weft doctor --peer' on another host tries the ports",
@@ -136,6 +146,7 @@ pub(super) fn firewall(setup: &Setup) -> Check {
     let Some((link, source, own)) = outside(setup) else {
         return skipped("firewall", "no interface leads to other hosts");
     };
+
     let port = setup.port();
     let [sleeve, other] = setup.udp_ports(port);
     let all = [(port, false), (sleeve, true), (other, true)];
@@ -145,6 +156,7 @@ pub(super) fn firewall(setup: &Setup) -> Check {
     let dropped = Vec::from_iter(
         dropped.map(|(port, is_udp)| format!("{port}/{}", if is_udp { "udp" } else { "tcp" })),
     );
+
     let evidence = format!(
         "this host's firewall drops {} on {} from {}",
         dropped.join(", "),
@@ -164,7 +176,9 @@ pub(super) fn firewall(setup: &Setup) -> Check {
 fn outside(setup: &Setup) -> Option<(Link, Cidr, IpAddr)> {
     let mut netlink = Netlink::open().ok()?;
     let peer = setup.first_peer().filter(IpAddr::is_ipv4);
-    let way = netlink
+
+    // Without a peer, a documentation address selects the default route.
+    let egress = netlink
         .egress_to(peer.unwrap_or_else(|| Ipv4Addr::new(192, 0, 2, 1).into()))
         .ok()?;
     let links = links();
@@ -172,12 +186,12 @@ fn outside(setup: &Setup) -> Option<(Link, Cidr, IpAddr)> {
         .all_addresses()
         .ok()?
         .into_iter()
-        .filter(|(_, it)| it.address().is_ipv4() && !it.address().is_loopback());
+        .filter(|(_, cidr)| cidr.address().is_ipv4() && !cidr.address().is_loopback());
     addresses.find_map(|(index, own)| {
-        let link = links.iter().find(|it| {
-            it.index == index
-                && it.up
-                && way.map_or(it.kind != LinkKind::Bridge, |way| way == index)
+        let link = links.iter().find(|link| {
+            link.index == index
+                && link.up
+                && egress.map_or(link.kind != LinkKind::Bridge, |egress| egress == index)
         })?;
         Some((
             link.clone(),
@@ -190,27 +204,39 @@ fn outside(setup: &Setup) -> Option<(Link, Cidr, IpAddr)> {
 
 pub(super) fn routes(setup: &Setup) -> Check {
     let range: Option<Cidr> = match &setup.daemon {
-        Some((status, _)) => status.ipam.as_ref().and_then(|it| it.range.parse().ok()),
+        Some(daemon) => daemon
+            .status
+            .ipam
+            .as_ref()
+            .and_then(|ipam| ipam.range.parse().ok()),
         None => setup
             .config
             .ipam
             .as_ref()
-            .map(|it| it.universe.cidr(it.universe.range().start).into()),
+            .map(|ipam| ipam.universe.cidr(ipam.universe.range().start).into()),
     };
     let Some(range) = range else {
         return skipped("routes", "address allocation is off");
     };
+
     let routes = match linux::network::overlap::routes_overlapping(range, setup.bridge()) {
         Ok(routes) => routes,
         Err(error) => return skipped("routes", error.to_string()),
     };
-    let mut findings = Vec::from_iter(routes.iter().take(3).map(|it| overlap(setup, it, range)));
+    let mut findings = Vec::from_iter(
+        routes
+            .iter()
+            .take(3)
+            .map(|route| overlap(setup, route, range)),
+    );
     let mut summary = format!("no route overlaps {range}");
+
     let ipv6_range: Option<Cidr> = match &setup.daemon {
-        Some((status, _)) => status
+        Some(daemon) => daemon
+            .status
             .ipam
             .as_ref()
-            .and_then(|it| it.ipv6_range.as_ref()?.parse().ok()),
+            .and_then(|ipam| ipam.ipv6_range.as_ref()?.parse().ok()),
         None => setup
             .config
             .host
@@ -240,10 +266,15 @@ fn overlap(setup: &Setup, route: &Overlap, range: Cidr) -> Trouble {
             format!("the route to {route} overlaps the allocation range {range}, so {effect}");
         finding(Kind::RouteOverlap, evidence)
     };
+
     // A wider route loses against that of the bridge.
     let can_capture = route.destination.prefix_len() >= range.prefix_len();
-    let mut troubles = setup.daemon.iter().flat_map(|(status, _)| &status.troubles);
-    let is_captured = troubles.any(|it| it.id == Kind::SubnetCaptured.id());
+    let mut troubles = setup
+        .daemon
+        .iter()
+        .flat_map(|daemon| &daemon.status.troubles);
+    let is_captured = troubles.any(|trouble| trouble.id == Kind::SubnetCaptured.id());
+
     if !setup.is_running && !setup.config.flags.contains_key("ipalloc-range") {
         found("a launch without --ipalloc-range fails")
     } else if can_capture && is_captured {
@@ -258,11 +289,14 @@ fn overlap(setup: &Setup, route: &Overlap, range: Cidr) -> Trouble {
 
 pub(super) fn state(setup: &Setup) -> Check {
     let wanted = &setup.config.host.state_dir;
-    let directory = wanted.ancestors().find(|it| it.exists()).unwrap_or(wanted);
+    let directory = wanted
+        .ancestors()
+        .find(|path| path.exists())
+        .unwrap_or(wanted);
     let free = rustix::fs::statvfs(directory)
         .ok()
-        .filter(|it| it.f_blocks > 0)
-        .map(|it| it.f_bavail.saturating_mul(it.f_frsize));
+        .filter(|stats| stats.f_blocks > 0)
+        .map(|stats| stats.f_bavail.saturating_mul(stats.f_frsize));
     let disk = match daemon::status::conditions::of_state(directory) {
         Some(condition) => Some(finding(condition.kind, condition.evidence)),
         None => free.filter(|bytes| *bytes < FREE_BYTES_MIN).map(|bytes| {
@@ -276,6 +310,7 @@ pub(super) fn state(setup: &Setup) -> Check {
             )
         }),
     };
+
     let file = wanted.join(FILE_NAME);
     let damage = (!setup.is_running).then(|| damage(&file)).flatten();
     let damage = damage.map(|error| finding(Kind::StateDamaged, error));
@@ -294,7 +329,7 @@ fn damage(file: &Path) -> Option<String> {
     let error = fs::copy(file, &copy)
         .ok()
         .and_then(|_| Store::look_at(&copy).err());
-    // What stays is a copy that only root can read.
+    // If this fails, the copy that remains is readable only by root.
     let _ = fs::remove_dir_all(&directory);
     Some(
         error?
@@ -311,18 +346,21 @@ pub(super) fn tables(setup: &Setup) -> Check {
             .parse::<usize>()
             .ok()
     };
+
+    // The first column of these statistics is the number of entries, in hexadecimal.
     let entries = |table: &str| {
         let text = fs::read_to_string(format!("/proc/net/stat/{table}")).ok()?;
         usize::from_str_radix(text.lines().nth(1)?.split_whitespace().next()?, 16).ok()
     };
     let links = links();
-    let bridge = links.iter().find(|it| it.name == setup.bridge());
+    let bridge = links.iter().find(|link| link.name == setup.bridge());
     let ports = bridge.map(|bridge| {
         links
             .iter()
-            .filter(|it| it.master == Some(bridge.index))
+            .filter(|link| link.master == Some(bridge.index))
             .count()
     });
+
     let by_sysctl =
         |what, used: Option<usize>, limit: &'static str| (what, used.zip(sysctl(limit)), limit);
     let all = [
@@ -347,6 +385,7 @@ pub(super) fn tables(setup: &Setup) -> Check {
             "a fixed limit",
         ),
     ];
+
     let findings = all.into_iter().filter_map(|(what, counts, source)| {
         let (used, limit) = counts.filter(|(used, limit)| *limit > 0 && used * 10 >= limit * 9)?;
         Some(finding(

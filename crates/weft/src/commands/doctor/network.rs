@@ -32,6 +32,14 @@ pub(super) fn hosts(client: &Client, setup: &Setup) -> (Vec<Check>, Vec<Host>) {
 
 /// Returns a line for each acknowledged condition, so that none is forgotten.
 pub(super) fn acknowledged(setup: &Setup) -> impl Iterator<Item = Check> {
-    let all = setup.daemon.iter().flat_map(|(it, _)| &it.acknowledged);
-    all.map(|it| skipped("daemon", format!("acknowledged: [{}] {}", it.id, it.what)))
+    let all = setup
+        .daemon
+        .iter()
+        .flat_map(|daemon| &daemon.status.acknowledged);
+    all.map(|trouble| {
+        skipped(
+            "daemon",
+            format!("acknowledged: [{}] {}", trouble.id, trouble.what),
+        )
+    })
 }

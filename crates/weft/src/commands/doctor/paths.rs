@@ -24,7 +24,7 @@ pub(super) fn preferred(setup: &Setup) -> Check {
     let connections = setup
         .daemon
         .iter()
-        .flat_map(|(status, _)| &status.connections);
+        .flat_map(|daemon| &daemon.status.connections);
     let established = Vec::from_iter(connections.filter(|link| link.state == "established"));
     if established.is_empty() {
         return skipped("paths", "no peer is connected");

@@ -25,29 +25,31 @@ pub(super) fn ports(client: &Client, setup: &Setup, host: &str) -> Vec<Check> {
             vec![finding(Kind::PeersUnresolved, evidence)],
         )];
     };
+
     std::thread::scope(|scope| {
         let tcp = scope.spawn(|| tcp(address));
-        let asked = setup.daemon.as_ref().and_then(|_| {
+        let response = setup.daemon.as_ref().and_then(|_| {
             client
                 .post_json::<_, Ports>(PORTS_ROUTE, &PortsRequest { address })
                 .ok()
         });
-        let arrived = asked.and_then(|it| it.arrived);
+        let arrived = response.and_then(|ports| ports.arrived);
         let ports = setup.udp_ports(address.port());
         let udp = Vec::from_iter(
             ports.map(|port| udp(SocketAddr::new(address.ip(), port), arrived.as_deref())),
         );
+
         let tcp = Vec::from_iter(tcp.join());
-        if tcp.iter().all(|it| it.findings.is_empty()) {
+        if tcp.iter().all(|check| check.findings.is_empty()) {
             return [tcp, udp].concat();
         }
         // Without TCP, lost datagrams do not show that UDP in particular is blocked.
-        let undecided = udp.into_iter().map(|it| match it.findings.first() {
+        let undecided = udp.into_iter().map(|check| match check.findings.first() {
             Some(finding) => skipped(
                 "peer",
                 finding.what.replace(" is blocked", " fails, as TCP does"),
             ),
-            None => it,
+            None => check,
         });
         tcp.into_iter().chain(undecided).collect()
     })
@@ -58,29 +60,32 @@ fn resolve(setup: &Setup, host: &str) -> Option<SocketAddr> {
     let links = setup
         .daemon
         .iter()
-        .flat_map(|(status, _)| &status.peers)
+        .flat_map(|daemon| &daemon.status.peers)
         .flat_map(|peer| &peer.connections);
     let known = links
-        .filter(|it| it.nickname == host || it.name == host)
-        .max_by_key(|it| it.outbound);
-    let known = known.and_then(|it| {
-        let address: SocketAddr = it.address.parse().ok()?;
-        Some(if it.outbound {
+        .filter(|link| link.nickname == host || link.name == host)
+        .max_by_key(|link| link.outbound);
+    let known = known.and_then(|link| {
+        let address: SocketAddr = link.address.parse().ok()?;
+        Some(if link.outbound {
             address
         } else {
             SocketAddr::new(address.ip(), setup.port())
         })
     });
+
     let mut lost = setup
         .daemon
         .iter()
-        .flat_map(|(status, _)| &status.lost_peers);
-    let lost = lost.find(|it| it.nickname == host || it.name == host);
-    let lost = lost.and_then(|it| Some(SocketAddr::new(it.address?, setup.port())));
+        .flat_map(|daemon| &daemon.status.lost_peers);
+    let lost = lost.find(|peer| peer.nickname == host || peer.name == host);
+    let lost = lost.and_then(|peer| Some(SocketAddr::new(peer.address?, setup.port())));
+
     known.or(lost).or_else(|| {
         // The resolver has no deadline of its own.
-        let ((sender, receiver), host, port) =
-            (std::sync::mpsc::channel(), host.to_owned(), setup.port());
+        let (sender, receiver) = std::sync::mpsc::channel();
+        let host = host.to_owned();
+        let port = setup.port();
         std::thread::spawn(move || {
             sender.send(
                 host.to_socket_addrs()
@@ -109,6 +114,8 @@ fn tcp(address: SocketAddr) -> Check {
         }
         Err(error) => return failed(Kind::TcpBlocked, &format!("cannot be reached: {error}")),
     };
+
+    // A peer begins its protocol header with "weave".
     let mut header = [0; 5];
     let read = stream
         .set_read_timeout(Some(TIMEOUT))

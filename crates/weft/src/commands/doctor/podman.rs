@@ -22,49 +22,61 @@ const NAME: &str = "podman";
 const TIMEOUT: Duration = Duration::from_millis(1200);
 /// How many containers are checked at once.
 const AT_ONCE: usize = 64;
+const DNS_PORT: u16 = 53;
 
 /// The addresses of this host at which a container can find a DNS server.
 struct Servers {
-    of_weft: Vec<IpAddr>,
-    of_host: Vec<IpAddr>,
+    weft: Vec<IpAddr>,
+    host: Vec<IpAddr>,
 }
 
 pub(super) fn names(setup: &Setup) -> Check {
     let Some(dns) = setup
         .daemon
         .as_ref()
-        .and_then(|(status, _)| status.dns.as_ref())
+        .and_then(|daemon| daemon.status.dns.as_ref())
     else {
         return skipped(NAME, "Weft's DNS server does not run");
     };
+
     // The search for namespaces is slow on a large host.
     let is_used = dns
         .entries
         .iter()
-        .any(|entry| is_of_podman(&entry.container));
+        .any(|entry| is_podman_container(&entry.container));
     let attachments = is_used.then(|| find_attachments(setup.bridge()).ok());
     let attachments = attachments.flatten().unwrap_or_default();
     let mut containers = Vec::from_iter(attachments.iter().filter_map(|attachment| {
         let tag = attachment.tag();
-        let entry = dns.entries.iter().find(|it| it.container == tag.ident());
-        let name = Hostname::parse(&entry.filter(|it| is_of_podman(&it.container))?.hostname);
+        let entry = dns
+            .entries
+            .iter()
+            .find(|entry| entry.container == tag.ident());
+        let name = Hostname::parse(
+            &entry
+                .filter(|entry| is_podman_container(&entry.container))?
+                .hostname,
+        );
         Some((attachment, name.ok()?))
     }));
-    containers.sort_by_key(|(it, _)| it.netns.identity());
-    containers.dedup_by_key(|(it, _)| it.netns.identity());
+    containers.sort_by_key(|(attachment, _)| attachment.netns.identity());
+    containers.dedup_by_key(|(attachment, _)| attachment.netns.identity());
     if containers.is_empty() {
         return skipped(NAME, "no container has a name in Weft's DNS");
     }
+
     let servers = match Servers::read(setup.bridge(), dns) {
         Ok(servers) => servers,
         Err(error) => return skipped(NAME, error.to_string()),
     };
+
     let mut findings = Vec::new();
     for batch in containers.chunks(AT_ONCE) {
         std::thread::scope(|scope| {
             let batch = batch.iter();
-            let threads =
-                Vec::from_iter(batch.map(|(it, name)| scope.spawn(|| servers.examine(it, name))));
+            let threads = Vec::from_iter(
+                batch.map(|(attachment, name)| scope.spawn(|| servers.examine(attachment, name))),
+            );
             findings.extend(threads.into_iter().filter_map(|thread| {
                 thread
                     .join()
@@ -76,7 +88,7 @@ pub(super) fn names(setup: &Setup) -> Check {
     check(NAME, "the containers use Weft's DNS server", findings)
 }
 
-fn is_of_podman(owner: &str) -> bool {
+fn is_podman_container(owner: &str) -> bool {
     host::EndpointId::parse(owner)
         .managed()
         .is_some_and(|id| id.runtime() == PODMAN)
@@ -88,10 +100,17 @@ impl Servers {
         let bridge = netlink.require_link(bridge)?.index;
         let all = netlink.all_addresses()?;
         let exposed = all.iter().filter(|(index, _)| *index == bridge);
-        let main = dns.address.parse().ok().map(|it: SocketAddr| it.ip());
+        let main = dns
+            .address
+            .parse()
+            .ok()
+            .map(|address: SocketAddr| address.ip());
         Ok(Self {
-            of_weft: exposed.map(|(_, it)| it.address()).chain(main).collect(),
-            of_host: all.iter().map(|(_, it)| it.address()).collect(),
+            weft: exposed
+                .map(|(_, cidr)| cidr.address())
+                .chain(main)
+                .collect(),
+            host: all.iter().map(|(_, cidr)| cidr.address()).collect(),
         })
     }
 
@@ -100,17 +119,19 @@ impl Servers {
         let files = attachment.netns.resolver_files().ok()??;
         let listed = names::resolv::nameservers(&files.resolv_conf).into_iter();
         let (weft, others): (Vec<_>, Vec<_>) = listed
-            .map(|it| it.address)
-            .partition(|it| self.of_weft.contains(it));
+            .map(|server| server.address)
+            .partition(|address| self.weft.contains(address));
         let container = printable(attachment.tag().called());
+
         if let Some(weft) = weft.first() {
-            let podman = others.iter().find(|it| self.of_host.contains(it))?;
+            let podman = others.iter().find(|address| self.host.contains(address))?;
             let evidence = format!(
                 "container {container} lists the DNS servers of Podman ({podman}) and of Weft ({weft}) in an order \
                  that changes at each start, and resolves only the names of the first"
             );
             return Some(finding(Kind::PodmanResolversMixed, evidence));
         }
+
         let evidence = match others.first() {
             None => format!("container {container} has no DNS server"),
             Some(server)
@@ -135,8 +156,9 @@ fn resolves(server: IpAddr, name: &Hostname) -> io::Result<bool> {
         IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
     };
     let socket = UdpSocket::bind((any, 0))?;
-    socket.connect((server, 53))?;
+    socket.connect((server, DNS_PORT))?;
     socket.set_read_timeout(Some(TIMEOUT))?;
+
     let lookup = Lookup::new(name, 1);
     socket.send(lookup.message())?;
     let mut response = [0; 4096];

@@ -16,7 +16,7 @@ pub(super) fn docker(setup: &Setup) -> Check {
     let address = setup
         .flag("docker-api")
         .or(setup.config.host.docker_address.as_deref());
-    let Some(address) = address.filter(|it| !it.is_empty()) else {
+    let Some(address) = address.filter(|address| !address.is_empty()) else {
         return skipped("docker", "not used");
     };
     let Some(path) = address
@@ -28,11 +28,12 @@ pub(super) fn docker(setup: &Setup) -> Check {
     if address == DEFAULT_DOCKER_ADDRESS && !std::path::Path::new(path).exists() {
         return skipped("docker", "not running");
     }
+
     let error = match Endpoint::Unix(path.into()).probe("/_ping", TIMEOUT) {
-        Ok(answer) if answer.status == 200 => None,
-        Ok(answer) => Some(format!(
+        Ok(response) if response.status == 200 => None,
+        Ok(response) => Some(format!(
             "Docker at {address} answers with status {}",
-            answer.status
+            response.status
         )),
         Err(error) => Some(format!("Docker does not respond at {address}: {error}")),
     };

@@ -9,7 +9,10 @@ use api::v1::status::Trouble;
 use daemon::base::config::Config;
 
 /// A daemon's status and flags.
-pub(super) type Daemon = (Status, BTreeMap<String, String>);
+pub(super) struct Daemon {
+    pub(super) status: Status,
+    pub(super) flags: BTreeMap<String, String>,
+}
 
 /// What the checks know of this host.
 pub(super) struct Setup {
@@ -23,7 +26,7 @@ pub(super) struct Setup {
 
 impl Setup {
     pub(super) fn flag(&self, name: &str) -> Option<&str> {
-        self.daemon.as_ref()?.1.get(name).map(String::as_str)
+        self.daemon.as_ref()?.flags.get(name).map(String::as_str)
     }
 
     pub(super) fn bridge(&self) -> &str {
@@ -34,14 +37,14 @@ impl Setup {
     pub(super) fn port(&self) -> u16 {
         self.daemon
             .as_ref()
-            .map_or(self.config.mesh.port, |(status, _)| status.port)
+            .map_or(self.config.mesh.port, |daemon| daemon.status.port)
     }
 
     /// Returns the UDP ports that must be open for a router port. With a passphrase, Weft itself drops plain VXLAN.
     pub(super) fn udp_ports(&self, port: u16) -> [u16; 2] {
         let is_encrypted = self.daemon.as_ref().map_or_else(
             || self.config.mesh.password.is_some(),
-            |(status, _)| status.encryption,
+            |daemon| daemon.status.encryption,
         );
         [port, port.saturating_add(1 + u16::from(is_encrypted))]
     }
@@ -50,7 +53,7 @@ impl Setup {
         let given = self
             .daemon
             .as_ref()
-            .map_or(&self.config.mesh.peers, |(status, _)| &status.targets);
+            .map_or(&self.config.mesh.peers, |daemon| &daemon.status.targets);
         given
             .iter()
             .find_map(|text| text.split(':').next()?.parse().ok())

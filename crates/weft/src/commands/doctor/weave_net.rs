@@ -34,7 +34,9 @@ pub(super) fn leftovers(setup: &Setup) -> Check {
         container: &container,
         prefix: None,
     };
-    if let Some(found) = database::find(&search).filter(|_| !has_state(&state_dir())) {
+    if let Some(found) = database::find(&search)
+        && !has_state(&state_dir())
+    {
         left.push(format!("its addresses in {}", found.path().display()));
     }
     if !left.is_empty() {
@@ -75,7 +77,9 @@ fn restarting_container(engine: Option<&str>, name: &str) -> Option<String> {
     let engine = engine
         .filter(|engine| *engine != DEFAULT_DOCKER_ADDRESS || !systemd::is_docker_inactive())?;
     let router = Router::of_name(engine, name).ok()??;
-    router.our_path(&database::file_name(database::PREFIX))?;
+
+    // Only a container with a volume for the database is Weave Net's.
+    router.host_path(&database::file_name(database::PREFIX))?;
     let will_restart = router.container?.will_restart();
     will_restart.then(|| {
         format!(
@@ -91,14 +95,17 @@ fn starting_units(container: &str) -> Vec<String> {
         .into_iter()
         .filter(|unit| unit.is_enabled)
     {
-        let (name, definition) = (&unit.name, &unit.definition);
+        let name = &unit.name;
+        let definition = &unit.definition;
         let starts_router = definition.has_role(Role::StartRouter, container) && !unit.is_adapted;
         // A drop-in that waits for weft.service has removed the unit's own launch.
         let launches = unit.launch_script().is_some() || !unit.waits_for_weft;
 
         if starts_router || unit.script_with(Role::StartRouter).is_some() {
             evidence.push(format!("{name} starts Weave Net's router"));
-        } else if let Some(command) = unit.weave_net_command().filter(|_| launches) {
+        } else if let Some(command) = unit.weave_net_command()
+            && launches
+        {
             evidence.push(format!(
                 "{name} launches Weave Net with {}",
                 command.display()

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::Context;
 use toml::de::DeTable;
 
-use super::{Key, Passphrase, check_text, keys, take_apart, text_of};
+use super::{Key, Passphrase, check_text, keys, parse_settings, text_of};
 use crate::base::argv0::CalledAs;
 use crate::base::error::Outcome;
 use crate::base::files;
@@ -33,7 +33,7 @@ impl Draft {
     }
 
     fn new(path: &Path, text: String) -> anyhow::Result<Self> {
-        take_apart(path, &text)?;
+        parse_settings(path, &text)?;
         let path = path.to_owned();
         Ok(Self { path, text })
     }
@@ -44,9 +44,11 @@ impl Draft {
 
     /// Returns the values that the file gives a flag. Paths are absolute.
     pub(crate) fn values(&self, flag: &str) -> Option<Vec<String>> {
-        let settings = take_apart(&self.path, &self.text).ok()?;
-        let found = settings.into_iter().find(|it| it.key.flag == flag);
-        found.map(|it| it.values)
+        let settings = parse_settings(&self.path, &self.text).ok()?;
+        let found = settings
+            .into_iter()
+            .find(|setting| setting.key.flag == flag);
+        found.map(|setting| setting.values)
     }
 
     /// Like [`Self::values`], for a flag with one value.
@@ -57,10 +59,15 @@ impl Draft {
     /// Sets the key of a flag. A key that already has these values is left as it is written.
     pub(crate) fn set(&mut self, flag: &str, values: &[String]) -> anyhow::Result<()> {
         let key = key_of(flag)?;
-        let (line, mut text) = (key.line(values), self.text.clone());
-        if self.values(flag).is_some_and(|now| key.line(&now) == line) {
+        let line = key.line(values);
+        let mut text = self.text.clone();
+        if self
+            .values(flag)
+            .is_some_and(|current| key.line(&current) == line)
+        {
             return Ok(());
         }
+
         match self.span(&key) {
             Some(span) => text.replace_range(span, line.trim_end()),
             None if text.is_empty() || text.ends_with('\n') => text.push_str(&line),
@@ -95,7 +102,7 @@ impl Draft {
     /// Returns the flags and peers that these settings stand for.
     pub(crate) fn arguments(&self) -> anyhow::Result<Vec<String>> {
         Ok(super::words_of(
-            &take_apart(&self.path, &self.text)?,
+            &parse_settings(&self.path, &self.text)?,
             &["--".to_owned()],
         ))
     }
@@ -124,7 +131,7 @@ mod tests {
     }
 
     fn list(values: &[&str]) -> Vec<String> {
-        values.iter().map(|it| (*it).to_owned()).collect()
+        values.iter().map(|value| (*value).to_owned()).collect()
     }
 
     #[test]

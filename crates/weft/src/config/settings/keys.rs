@@ -1,4 +1,4 @@
-//! The keys of the file of settings and their types, out of the declaration of the daemon's flags.
+//! The keys of the settings file and their types, derived from the declaration of the daemon's flags.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use crate::base::argv0::CalledAs;
 use crate::cli::args::declaration;
 use crate::cli::args::parse::{PEERS, is_switch, name};
 
-/// Flags that are no settings.
+/// The flags that are not settings.
 const NOT_KEYS: [&str; 6] = [
     "config",
     "help",
@@ -20,10 +20,10 @@ const NOT_KEYS: [&str; 6] = [
     "version",
 ];
 
-/// One key.
+/// A key of the settings file.
 #[derive(Clone)]
 pub(crate) struct Key {
-    /// What it is called in the file.
+    /// Its name in the file.
     pub(crate) name: String,
     /// Its flag without the dashes, or [`PEERS`].
     pub(crate) flag: String,
@@ -36,21 +36,22 @@ enum Kind {
     Switch,
     Number,
     Text,
-    /// From the directory of the file.
+    /// A path. A relative one starts in the directory of the file.
     Path,
-    /// Its flag is given once for each.
+    /// A list whose flag is repeated for each item.
     List,
-    /// Its flag takes them with commas between.
+    /// A list whose flag takes the items separated by commas.
     Joined,
 }
 
-/// All, in the order of the flags. Those without effect have no help, and no key.
+/// Returns all keys, in the order of the flags. A flag without effect has no help text, and gets no key.
 pub(crate) fn all() -> Vec<Key> {
     let command = declaration(CalledAs::Weft);
     let flags = command
         .find_subcommand("daemon")
         .into_iter()
         .flat_map(|verb| verb.get_arguments());
+
     let key = |arg: &Arg| {
         let flag = name(arg).unwrap_or_else(|| PEERS.to_owned());
         let placeholder = arg
@@ -78,15 +79,19 @@ pub(crate) fn all() -> Vec<Key> {
             kind,
         }
     };
+
     let keys = flags.filter(|arg| arg.get_help().is_some()).map(key);
     keys.filter(|key| !NOT_KEYS.contains(&key.flag.as_str()))
         .collect()
 }
 
-/// The one of this name, or what to write instead.
+/// Returns the key with this name, or an error that says what to write instead.
 pub(crate) fn find<'k>(all: &'k [Key], name: &str) -> Result<&'k Key, String> {
-    let bare = |name: &str| name.replace(['-', '_'], "").to_lowercase();
-    match all.iter().find(|key| bare(&key.name) == bare(name)) {
+    let normalised = |name: &str| name.replace(['-', '_'], "").to_lowercase();
+    match all
+        .iter()
+        .find(|key| normalised(&key.name) == normalised(name))
+    {
         Some(key) if key.name == name => Ok(key),
         Some(key) => Err(format!("no such setting; did you mean {}?", key.name)),
         None if name == "password" => Err(
@@ -94,24 +99,19 @@ pub(crate) fn find<'k>(all: &'k [Key], name: &str) -> Result<&'k Key, String> {
         ),
         None => {
             let distance = |key: &&Key| strsim::damerau_levenshtein(&key.name, name);
-            Err(
-                match all
-                    .iter()
-                    .min_by_key(distance)
-                    .filter(|key| distance(key) == 1)
-                {
-                    Some(key) => format!("no such setting; did you mean {}?", key.name),
-                    None => {
-                        "no such setting; settings are named after the flags in 'weft help daemon'"
-                            .to_owned()
-                    }
-                },
-            )
+            let closest = all.iter().min_by_key(distance);
+            match closest.filter(|key| distance(key) == 1) {
+                Some(key) => Err(format!("no such setting; did you mean {}?", key.name)),
+                None => Err(
+                    "no such setting; settings are named after the flags in 'weft help daemon'"
+                        .to_owned(),
+                ),
+            }
         }
     }
 }
 
-/// The JSON Schema of a file.
+/// Returns the JSON Schema of the settings file.
 pub(super) fn schema(program: CalledAs) -> Value {
     let properties: Map<String, Value> = all()
         .into_iter()
@@ -127,7 +127,7 @@ pub(super) fn schema(program: CalledAs) -> Value {
 }
 
 impl Key {
-    /// What its flag is to be given, or what it should have been.
+    /// Converts a TOML value to the values of the flag. The error says which type was expected.
     pub(super) fn values(
         &self,
         value: &DeValue<'_>,
@@ -155,6 +155,7 @@ impl Key {
                 directory.join(text).display().to_string()
             }
         };
+
         let (values, expected) = match self.kind {
             Kind::Switch => (
                 value.as_bool().map(|is_on| vec![is_on.to_string()]),
@@ -181,9 +182,9 @@ impl Key {
         values.ok_or_else(|| format!("expected {expected}"))
     }
 
-    /// The line of a file that says what these values of its flag do.
+    /// Returns the line of the settings file that is equivalent to these values of the flag.
     pub(crate) fn line(&self, values: &[String]) -> String {
-        // Texts and lists of JSON are those of TOML.
+        // JSON's strings and arrays are also valid TOML.
         let last = values.last().map_or("", String::as_str);
         let value = match self.kind {
             Kind::Switch => json!(last.starts_with(['1', 't', 'T'])),
@@ -214,12 +215,12 @@ impl Key {
         }
     }
 
-    /// Whether it is true or false.
+    /// Returns whether the value is a boolean.
     pub(crate) fn is_switch(&self) -> bool {
         self.kind == Kind::Switch
     }
 
-    /// Whether it names a file or a directory.
+    /// Returns whether the value names a file or a directory.
     pub(crate) fn is_path(&self) -> bool {
         self.kind == Kind::Path
     }
@@ -233,6 +234,7 @@ impl Key {
                 json!({ "type": ["array", "string"], "items": { "type": "string" } })
             }
         };
+
         let choices = self.arg.get_possible_values();
         if self.kind == Kind::Text && !choices.is_empty() {
             schema["enum"] = choices.iter().map(|choice| choice.get_name()).collect();

@@ -12,12 +12,12 @@ fn checked(text: &str) -> Result<usize, String> {
         Passphrase::Read,
     );
     let checked = checked.map(|checked| checked.count);
-    checked.map_err(|failure| words(&failure).trim_start_matches("weft: ").to_owned())
+    checked.map_err(|failure| message_of(&failure).trim_start_matches("weft: ").to_owned())
 }
 
 #[test]
 fn what_is_wrong_is_named_by_file_line_and_key() {
-    for (text, said) in [
+    for (text, expected) in [
         ("port = 7000\n\nmtu = 20", "3: mtu: invalid MTU"),
         (
             "port = \"7000\"",
@@ -68,7 +68,7 @@ fn what_is_wrong_is_named_by_file_line_and_key() {
     ] {
         let refusal = checked(text).expect_err(text);
         assert!(
-            refusal.starts_with(&format!("/etc/a.toml:{said}")),
+            refusal.starts_with(&format!("/etc/a.toml:{expected}")),
             "{refusal}"
         );
     }
@@ -118,9 +118,9 @@ fn a_setting_may_come_before_the_one_that_it_needs() {
 #[test]
 fn what_is_typed_is_passed_on_and_what_the_file_says_is_not() {
     let text = "port = 7000\npeers = [\"a\"]\nproxy = false\nproxy-listen = [\"/a\", \"/b\"]";
-    let settings = take_apart(Path::new("a.toml"), text).unwrap();
+    let settings = parse_settings(Path::new("a.toml"), text).unwrap();
     let typed = ["--no-dns", "--"].map(str::to_owned);
-    let whole = merge(CalledAs::Weft, ("daemon", &typed), &settings, &|_| None).unwrap();
+    let whole = merge(CalledAs::Weft, "daemon", &typed, &settings, &|_| None).unwrap();
     let args = daemon_args(&whole.verb).unwrap();
     let config = Options::new(args, &whole.given).config(None).unwrap();
     assert_eq!(
@@ -139,7 +139,8 @@ fn what_is_typed_is_passed_on_and_what_the_file_says_is_not() {
 fn every_key_is_read_as_it_is_written() {
     for key in all_keys() {
         let values = ["1", "/a \"b\" \\ é"].map(|value| vec![value.to_owned()]);
-        let read = |values: &Vec<String>| take_apart(Path::new("/a.toml"), &key.line(values)).ok();
+        let read =
+            |values: &Vec<String>| parse_settings(Path::new("/a.toml"), &key.line(values)).ok();
         let is_same = |values: &Vec<String>| {
             read(values)
                 .is_some_and(|read| [values, &vec!["true".to_owned()]].contains(&&read[0].values))

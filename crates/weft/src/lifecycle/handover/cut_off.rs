@@ -14,21 +14,24 @@ pub(super) fn warning(program: CalledAs, status: &Status) -> Option<String> {
     let running = Running::find(program).ok()??;
     let cause =
         lost_passphrase(program, &running, status).or_else(|| lost_tunnel(&running, status));
-    cause.map(|it| format!("this will disconnect this host from all its peers: {it}"))
+    cause.map(|cause| format!("this will disconnect this host from all its peers: {cause}"))
 }
 
 fn lost_passphrase(program: CalledAs, running: &Running, status: &Status) -> Option<String> {
     // Once a peer has a second passphrase, this host cannot tell whether the one in its file is that one.
     let have_only_old = status.passphrase_change.as_ref().is_none_or(|change| {
-        let mut others = change.hosts.iter().filter(|it| it.name != status.name);
-        !change.hosts.is_empty() && others.all(|it| ["old", "unsupported"].contains(&&*it.stage))
+        let mut others = change.hosts.iter().filter(|host| host.name != status.name);
+        !change.hosts.is_empty()
+            && others.all(|host| ["old", "unsupported"].contains(&&*host.stage))
     });
     let file = running
         .password_file()
         .filter(|_| status.encryption && have_only_old)?;
+
     let primary = read_file(&file).ok()??;
     let secondary = read_secondary(running.secondary_file().as_deref(), Some(&primary)).ok()?;
     let is_same_primary = is_passphrase_of_daemon(Some(&primary)).ok()?;
+
     let keeps_old = if status.secondary_passphrase.as_deref() == Some("old") {
         secondary.is_some() || !is_same_primary
     } else {
@@ -44,9 +47,9 @@ fn lost_tunnel(running: &Running, status: &Status) -> Option<String> {
     let established = status
         .connections
         .iter()
-        .filter(|it| it.state == "established");
-    let tunnels = Vec::from_iter(established.filter_map(|it| it.tunnel.as_ref()));
-    let needs_tcp = !tunnels.is_empty() && tunnels.iter().all(|it| it.kind == "tcp");
+        .filter(|link| link.state == "established");
+    let tunnels = Vec::from_iter(established.filter_map(|link| link.tunnel.as_ref()));
+    let needs_tcp = !tunnels.is_empty() && tunnels.iter().all(|tunnel| tunnel.kind == "tcp");
     (needs_tcp && running.args.mesh.no_tcp_fallback)
         .then(|| "UDP to them is blocked, and no-tcp-fallback is set. Allow UDP first".to_owned())
 }

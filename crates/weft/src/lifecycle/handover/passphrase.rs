@@ -7,7 +7,7 @@ use crate::base::argv0::CalledAs;
 
 /// What the user is told about the passphrase files.
 #[derive(Default)]
-pub(super) struct Reading {
+pub(super) struct FileReport {
     /// Which files were read. It is shown if nothing changed.
     pub(super) remark: Option<String>,
     pub(super) problem: Option<Problem>,
@@ -21,14 +21,14 @@ pub(super) struct Problem {
     pub(super) may_hide_change: bool,
 }
 
-impl Reading {
+impl FileReport {
     pub(super) fn of(files: &Files, program: CalledAs) -> Self {
         let relaunch = format!(
             "run '{program} stop', and launch it again with --password-file; under systemd, set password-file and restart it"
         );
         let (cause, fix) = match &files.primary {
             Source::File(path) => {
-                let secondary = files.secondary.as_ref().map(|it| format!(" and {it}"));
+                let secondary = files.secondary.as_ref().map(|secondary| format!(" and {secondary}"));
                 return Self::remark(format!("read {path}{} again", secondary.unwrap_or_default()));
             }
             Source::Fixed if !files.secondary_is_primary => {
@@ -53,6 +53,7 @@ impl Reading {
                 "to change the passphrase, create that file and reload".to_owned(),
             ),
         };
+
         let may_hide_change =
             files.secondary_is_primary || !matches!(files.primary, Source::Missing(_));
         Self::problem(Problem {
@@ -86,9 +87,10 @@ impl Reading {
     }
 }
 
-/// Names the round of a change of the passphrase that lies between two states of this host.
-pub(super) fn round(before: Option<&Status>, now: Option<&Status>) -> Option<String> {
-    let (before, now) = (before?, now?);
+/// Describes the round of a passphrase change that this host has performed between two statuses.
+pub(super) fn describe_round(before: Option<&Status>, now: Option<&Status>) -> Option<String> {
+    let before = before?;
+    let now = now?;
     let done = match (
         before.secondary_passphrase.as_deref(),
         now.secondary_passphrase.as_deref(),

@@ -21,7 +21,7 @@ pub(crate) fn apply(draft: &mut Draft, args: &DaemonArgs, given: &Given) -> anyh
     // In an operator's shell, DOCKER_HOST may name another machine for the moment.
     let is_local = |address: &OsString| address.as_encoded_bytes().starts_with(b"unix://");
     let environment = |name: &OsStr| {
-        std::env::var_os(name).filter(|it| name != docker_host::HOST || is_local(it))
+        std::env::var_os(name).filter(|value| name != docker_host::HOST || is_local(value))
     };
     let directory = std::env::current_dir().unwrap_or_else(|_| PathBuf::from("/"));
     copy(draft, settings(args, given, &environment), &directory)
@@ -47,12 +47,12 @@ pub(super) fn override_file(daemon: &Running, draft: &Draft) -> bool {
 
 /// Returns a warning for each variable of a launched daemon that has no setting, and that its successor does not get.
 pub(super) fn dropped_variables(daemon: &Running) -> Vec<String> {
-    let names = [DEBUG, FASTDP, KEEP_ENTRYPOINT, QUEUES, WIREGUARD].map(|it| it.name);
+    let names = [DEBUG, FASTDP, KEEP_ENTRYPOINT, QUEUES, WIREGUARD].map(|variable| variable.name);
     let is_dropped = |name: &&str| {
         let next = std::env::var_os(name).filter(|_| !systemd::is_usable());
         daemon
             .variable(name.as_ref())
-            .is_some_and(|it| Some(it) != next)
+            .is_some_and(|value| Some(value) != next)
     };
     let dropped = names.into_iter().filter(is_dropped);
     dropped
@@ -70,12 +70,17 @@ fn settings(
         _ if key.flag == PEERS => args.peers.clone(),
         _ if given.has(&key.flag) => given.values(&key.flag).to_vec(),
         Some(_) if is_switch(&key.arg) => vec!["true".to_owned()],
-        value => Vec::from_iter(value.map(|it| it.to_string_lossy().into_owned())),
+        value => Vec::from_iter(value.map(|value| value.to_string_lossy().into_owned())),
     };
-    let all = all_keys().into_iter().map(|key| (values(&key), key));
-    all.filter(|(values, _)| !values.is_empty())
-        .map(|(values, key)| (key, values))
-        .collect()
+
+    let mut settings = Vec::new();
+    for key in all_keys() {
+        let values = values(&key);
+        if !values.is_empty() {
+            settings.push((key, values));
+        }
+    }
+    settings
 }
 
 /// Writes settings whose relative paths start in `directory`.
@@ -88,17 +93,19 @@ pub(crate) fn copy(
         if ENCRYPTION.contains(&key.flag.as_str()) {
             continue;
         }
-        for value in values
-            .iter_mut()
-            .filter(|it| key.is_path() && !it.is_empty())
-        {
-            *value = directory.join(&*value).display().to_string();
+
+        for value in &mut values {
+            if key.is_path() && !value.is_empty() {
+                *value = directory.join(&*value).display().to_string();
+            }
         }
         draft.set(&key.flag, &values)?;
+
         // These two exclude each other.
         if key.flag == PEERS {
             draft.remove("resume")?;
-        } else if key.flag == "resume" && draft.value("resume").is_some_and(|it| it == "true") {
+        } else if key.flag == "resume" && draft.value("resume").is_some_and(|value| value == "true")
+        {
             draft.remove(PEERS)?;
         }
     }

@@ -11,7 +11,7 @@ use crate::base::argv0::CalledAs;
 use crate::cli::args::parse::PEERS;
 use crate::config::settings::Draft;
 
-/// The starts of the names of interfaces that lead to this host's own containers and virtual machines.
+/// The name prefixes of interfaces that lead to this host's own containers and virtual machines.
 const INNER_INTERFACES: [&str; 10] = [
     "br-", "cali", "cni", "docker", "flannel", "lxcbr", "lxdbr", "podman", "virbr", "weft-",
 ];
@@ -24,11 +24,13 @@ const OUTSIDE: [IpAddr; 2] = [
 ];
 
 pub(super) fn line(program: CalledAs, draft: &Draft, status: &Status) -> String {
-    let (listening, bridge) = (draft.value("host"), draft.value("weave-bridge"));
+    let listening = draft.value("host");
+    let bridge = draft.value("weave-bridge");
     let addresses = own_addresses(status, listening.as_deref(), bridge.as_deref());
     let address = addresses
         .first()
         .map_or_else(|| status.nickname.clone(), ToString::to_string);
+
     let command = if status.encryption {
         copy_passphrase(
             program,
@@ -38,6 +40,7 @@ pub(super) fn line(program: CalledAs, draft: &Draft, status: &Status) -> String 
     } else {
         format!("{program} init --no-encryption")
     };
+
     let flags = SharedSetting::ALL.iter().filter_map(|setting| {
         let flag = setting.flag();
         let value = draft
@@ -49,10 +52,12 @@ pub(super) fn line(program: CalledAs, draft: &Draft, status: &Status) -> String 
             value => Some(format!("--{flag}={}", quote(value))),
         }
     });
+
     let mut peers = draft.values(PEERS).unwrap_or_default();
     peers.retain(|peer| *peer != address);
     peers.truncate(FURTHER_PEERS);
     let peers = [&address].into_iter().chain(&peers).map(|peer| quote(peer));
+
     let words = Vec::from_iter([command].into_iter().chain(flags).chain(peers));
     words.join(" ")
 }
@@ -60,13 +65,15 @@ pub(super) fn line(program: CalledAs, draft: &Draft, status: &Status) -> String 
 /// Returns the command that gives a host the passphrase in a `file` of another `host`, without showing it on a command line.
 pub(crate) fn copy_passphrase(program: CalledAs, host: &str, file: &str) -> String {
     // The shell of the other host reads the path too.
-    let (host, file) = (quote(host), quote(&quote(file)));
+    let host = quote(host);
+    let file = quote(&quote(file));
     format!("ssh {host} cat {file} | {program} init --password-file -")
 }
 
 /// Quotes a word for the shell.
 pub(crate) fn quote(word: &str) -> String {
-    let is_plain = |it: char| it.is_ascii_alphanumeric() || "-_./:,@=".contains(it);
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || "-_./:,@=".contains(character);
     if !word.is_empty() && word.chars().all(is_plain) {
         return word.to_owned();
     }

@@ -92,8 +92,11 @@ impl Membership {
 
     /// Returns whether the host still counts a share as its own, although the network with these `members` has taken it over.
     pub(crate) fn was_removed_from(&self, members: &BTreeSet<String>) -> bool {
-        let mut name = self.owner_name.iter();
-        name.any(|name| !members.contains(name)) && !self.others.is_disjoint(members)
+        let is_missing = self
+            .owner_name
+            .as_ref()
+            .is_some_and(|name| !members.contains(name));
+        is_missing && !self.others.is_disjoint(members)
     }
 
     /// Returns whether nothing on the host has an address.

@@ -39,7 +39,7 @@ pub(crate) struct Choice {
 
 /// Returns the path of the passphrase file.
 pub(crate) fn file(draft: &Draft) -> PathBuf {
-    let named = draft.value("password-file").filter(|it| !it.is_empty());
+    let named = draft.value("password-file").filter(|path| !path.is_empty());
     named.map_or_else(|| draft.path().with_file_name(FILE_NAME), PathBuf::from)
 }
 
@@ -49,7 +49,10 @@ pub(crate) fn set_encryption(draft: &mut Draft, is_on: bool) -> anyhow::Result<(
         draft.remove("password-file")?;
         return draft.set("no-encryption", &["true".to_owned()]);
     }
-    if draft.value("password-file").is_none_or(|it| it.is_empty()) {
+    if draft
+        .value("password-file")
+        .is_none_or(|path| path.is_empty())
+    {
         draft.set("password-file", &[FILE_NAME.to_owned()])?;
     }
     if is_turned_off(draft) {
@@ -59,7 +62,9 @@ pub(crate) fn set_encryption(draft: &mut Draft, is_on: bool) -> anyhow::Result<(
 }
 
 fn is_turned_off(draft: &Draft) -> bool {
-    draft.value("no-encryption").is_some_and(|it| it == "true")
+    draft
+        .value("no-encryption")
+        .is_some_and(|value| value == "true")
 }
 
 /// Chooses the first of: the passphrase that was `typed`, that of the daemon, that in the file, and a new one.
@@ -73,7 +78,9 @@ pub(super) fn choose(
     let refuse = |cause: &str, hint: &str| Failure::with_hint(program, cause, hint);
     let file = file(draft);
     let stored = read_if_present(&file)?;
-    let (mut origin, mut secondary) = ("the passphrase".to_owned(), None);
+
+    let mut origin = "the passphrase".to_owned();
+    let mut secondary = None;
     let password = match (typed, daemon) {
         (Some(_), _) if args.daemon.encryption.no_encryption => {
             return Err(refuse(
@@ -116,6 +123,7 @@ pub(super) fn choose(
             Some(strength::generate()?)
         }
     };
+
     let is_connected = daemon.is_some_and(|(_, status)| status.peers.len() > 1);
     if is_connected && !args.force && !is_passphrase_of_daemon(password.as_ref())? {
         let hint = format!(
@@ -126,6 +134,7 @@ pub(super) fn choose(
             &hint,
         ));
     }
+
     Ok(Choice {
         file,
         secondary_file: secondary_file(draft),
@@ -191,10 +200,11 @@ impl Choice {
 
     /// Writes the files that differ, and describes each change.
     pub(super) fn save(&self) -> anyhow::Result<Vec<String>> {
-        let is_new = |it: &&Password| !are_same(Some(it), self.stored.as_ref());
+        let is_new = |password: &&Password| !are_same(Some(password), self.stored.as_ref());
         let Some(password) = self.password.as_ref().filter(is_new) else {
             return Ok(Vec::new());
         };
+
         let mut changes = Vec::new();
         if let Some(stored) = &self.stored {
             let copy = self.file.with_added_extension(REPLACED_EXTENSION);
@@ -214,9 +224,12 @@ impl Choice {
 
     /// Restores a passphrase that was replaced. A file that did not exist before is kept for the next attempt.
     pub(super) fn undo(&self) -> anyhow::Result<()> {
-        let is_replaced =
-            |it: &&Password| self.is_encrypted() && !are_same(Some(it), self.password.as_ref());
-        let mut replaced = self.stored.iter().filter(is_replaced);
-        replaced.try_for_each(|stored| write_file(&self.file, stored))
+        if let Some(stored) = &self.stored
+            && self.is_encrypted()
+            && !are_same(Some(stored), self.password.as_ref())
+        {
+            write_file(&self.file, stored)?;
+        }
+        Ok(())
     }
 }

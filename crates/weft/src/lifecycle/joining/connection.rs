@@ -14,7 +14,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Why a newcomer's handshake has failed.
 pub(super) enum DialError {
-    /// The other end is no waiting `invite`.
+    /// The other end is not a waiting `invite`.
     NoInviter,
     /// The other end has another secret.
     WrongSecret,

@@ -258,7 +258,8 @@ fn listen(reception: Reception) -> anyhow::Result<Receiver<Newcomer>> {
             if Arc::strong_count(&reception) > CONNECTIONS_MAX {
                 continue;
             }
-            let (reception, sender) = (Arc::clone(&reception), sender.clone());
+            let reception = Arc::clone(&reception);
+            let sender = sender.clone();
             // A failed attempt spends nothing, and its own end reports it.
             let _ = std::thread::Builder::new().spawn(move || reception.serve(&daemon, &sender));
         }
@@ -347,7 +348,7 @@ fn admit(client: &Client, mut newcomer: Newcomer, password: Option<&Password>) -
     let program = client.program;
     let label = format!("{} ({})", newcomer.nickname, newcomer.address);
     let mut done = json!({ "nickname": newcomer.nickname, "address": newcomer.address });
-    let (grant, gift) = match password {
+    let (grant, received) = match password {
         Some(password) => (
             Grant::Passphrase(password.expose().into()),
             "got the passphrase",
@@ -357,8 +358,9 @@ fn admit(client: &Client, mut newcomer: Newcomer, password: Option<&Password>) -
 
     let sent = newcomer.connection.send(&grant);
     if !client.json {
-        eprintln!("{label} {gift}, and is setting itself up.");
+        eprintln!("{label} {received}, and is setting itself up.");
     }
+
     let cause = match sent.and_then(|()| newcomer.connection.receive(SET_UP_TIMEOUT)) {
         Ok(JoinResult::Connected(name)) if wait_until_connected(client, &name) => {
             done["name"] = name.into();
@@ -369,7 +371,7 @@ fn admit(client: &Client, mut newcomer: Newcomer, password: Option<&Password>) -
         Err(_) => "it has not reported back".to_owned(),
     };
 
-    let cause = format!("{label} {gift}, but has not joined: {cause}");
+    let cause = format!("{label} {received}, but has not joined: {cause}");
     let hint = format!(
         "see '{program} doctor' on that host; if it is not yours, run '{program} passphrase change'"
     );

@@ -41,7 +41,7 @@ use crate::lifecycle::launch::{self, started};
 /// The timeout of a dial to the inviter, and of one to a further peer.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(4);
 const PEER_DIAL_TIMEOUT: Duration = Duration::from_secs(1);
-/// The conditions with which a host is no member, whatever its connections.
+/// The conditions that keep a host from being a member, even if it is connected.
 const FATAL: [Kind; 2] = [Kind::NameClash, Kind::RangesDiffer];
 
 /// The host whose `invite` has accepted the secret.
@@ -55,7 +55,7 @@ struct Inviter {
 
 pub(crate) fn join(client: &Client, args: &JoinArgs, given: &Given) -> Outcome {
     let program = client.program;
-    if launch::answers_at_once(client, &args.daemon, &Options::new(&args.daemon, given))? {
+    if launch::print_info_if_asked(client, &args.daemon, &Options::new(&args.daemon, given))? {
         return Ok(());
     }
     let invitation = read_invitation(program, args, given)?;
@@ -125,7 +125,8 @@ fn read_invitation(
 fn find_inviter(program: CalledAs, invitation: &Invitation) -> Result<Inviter, Failure> {
     let key = Key::new(invitation);
     let mut causes = Vec::new();
-    let (mut has_answer, mut may_be_blocked) = (false, false);
+    let mut has_answer = false;
+    let mut may_be_blocked = false;
     let mut last_port = DEFAULT_PORT;
 
     for address in invitation.addresses() {
@@ -181,6 +182,7 @@ fn find_inviter(program: CalledAs, invitation: &Invitation) -> Result<Inviter, F
     ))
 }
 
+/// Connects to the first address of `host` that accepts, and receives the description of the network.
 fn dial(host: &str, port: u16, key: &Key) -> Result<(Connection, Network), DialError> {
     let mut stream = Err(ErrorKind::NotFound.into());
     for address in (host, port).to_socket_addrs()? {
@@ -200,7 +202,8 @@ fn prepare(
     args: &JoinArgs,
     given: &Given,
 ) -> Result<(Config, Choice), Failure> {
-    let (program, network) = (client.program, &inviter.network);
+    let program = client.program;
+    let network = &inviter.network;
     set_up.gives_up_ring = must_start_afresh(client, set_up.status.as_ref(), network)?;
     refuse_conflicting_flags(program, network, given)?;
 
@@ -295,7 +298,8 @@ fn apply_shared_settings(
 
     let mut replaced = Vec::new();
     for setting in SharedSetting::ALL {
-        let (flag, before) = (setting.flag(), draft.value(setting.flag()));
+        let flag = setting.flag();
+        let before = draft.value(setting.flag());
         match network.settings.get(flag) {
             Some(value) => draft.set(flag, std::slice::from_ref(value))?,
             None => draft.remove(flag)?,

@@ -63,9 +63,13 @@ pub(super) fn supervision(program: CalledAs, no_restart: bool) -> anyhow::Result
 
 /// Fails in a unit whose script follows the container, which no drop-in can change.
 pub(super) fn refuse_following_script(program: CalledAs) -> anyhow::Result<()> {
-    let unit = (program == CalledAs::Weave).then(units::own).flatten();
-    let following = unit.filter(|unit| unit.script_with(Role::Follow).is_some());
-    following.map_or(Ok(()), |unit| Err(refusal(&unit)))
+    if program == CalledAs::Weave
+        && let Some(unit) = units::own()
+        && unit.script_with(Role::Follow).is_some()
+    {
+        return Err(refusal(&unit));
+    }
+    Ok(())
 }
 
 fn refusal(unit: &Unit) -> anyhow::Error {
@@ -77,7 +81,7 @@ fn refusal(unit: &Unit) -> anyhow::Error {
     )
 }
 
-/// Has `weft.service` take the place of the container's restart policy, with the flags of the running daemon.
+/// Makes `weft.service` replace the container's restart policy, with the flags of the running daemon.
 pub(super) fn keep_start_at_boot(program: CalledAs) {
     let init = || {
         let mut command = Command::new(std::env::current_exe()?);
@@ -87,6 +91,7 @@ pub(super) fn keep_start_at_boot(program: CalledAs) {
             .stdout(Stdio::null());
         Ok::<_, std::io::Error>(command.status()?.success())
     };
+
     let remedy = if !systemd::is_usable() {
         "have your init system run this launch at boot, before Docker".to_owned()
     } else {

@@ -1,4 +1,4 @@
-//! Waiting for a daemon that was started, and saying what it is.
+//! Waits for a daemon that was just started, and reports its state.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -21,7 +21,7 @@ use crate::client::Client;
 use crate::client::diagnose;
 use crate::client::timeout::TIMEOUT;
 
-/// How long `launch` waits for its first peer, and how often it looks.
+/// How long `launch` waits for its first peer, and how often it polls.
 const PEER_WAIT: Duration = Duration::from_secs(2);
 const PEER_POLL: Duration = Duration::from_millis(25);
 
@@ -45,28 +45,33 @@ const SHOWN: [Kind; 16] = [
     Kind::DockerNetworkUnusable,
 ];
 
-/// The word of the supervisor; empty if it ended without one, as it does when the daemon dies. Meanwhile the user is told
-/// how far the daemon is: it answers no request before it is ready, so kernel and log are asked.
+/// Returns the line that the supervisor prints. It is empty if the supervisor exits without one, as it does when the daemon dies.
+///
+/// Meanwhile this prints the daemon's progress. The daemon answers no request before it is ready, so the progress comes from
+/// the kernel and the log.
 pub(super) fn wait(
     program: CalledAs,
     supervisor: ChildStdout,
     log: &Path,
 ) -> Result<String, Failure> {
-    let (sender, said) = channel();
+    let (sender, receiver) = channel();
     std::thread::spawn(move || {
-        let mut word = String::new();
-        let read = BufReader::new(supervisor).read_line(&mut word);
-        // It is waited for until it comes.
-        let _ = sender.send(read.map(|_| word));
+        let mut line = String::new();
+        let read = BufReader::new(supervisor).read_line(&mut line);
+        // Sending fails only if the wait has already ended with an error.
+        let _ = sender.send(read.map(|_| line));
     });
-    let (mut told, mut is_advised) = (String::new(), false);
+
+    let mut last_progress = String::new();
+    let mut has_printed_hint = false;
     loop {
-        if let Ok(word) = said.recv_timeout(TIMEOUT) {
-            return Ok(word.context("waiting for the daemon")?);
+        if let Ok(line) = receiver.recv_timeout(TIMEOUT) {
+            return Ok(line.context("waiting for the daemon")?);
         }
+
         let log = std::fs::read(log).unwrap_or_default();
         let log = String::from_utf8_lossy(&log);
-        let last = log.lines().next_back().and_then(diagnose::message);
+        let last_line = log.lines().next_back().and_then(diagnose::message);
         let daemon = Lock::holder(&state_dir());
         if let Some(pid) = daemon.filter(|pid| diagnose::is_stopped(*pid)) {
             let (why, hint) = diagnose::held_up(program, pid);
@@ -76,32 +81,41 @@ pub(super) fn wait(
             );
             return Err(Failure::exit(argv0::DAEMON.unreachable, message));
         }
-        let how = daemon.map(|pid| diagnose::held_up(program, pid));
-        let (how, hint) = how.unzip();
-        let how = how.unwrap_or_else(|| "it has not started".to_owned());
-        let words = format!("{how}; last log line: {}", last.unwrap_or("nothing"));
-        if words != told {
-            eprintln!("waiting for the daemon: {words}");
-            (told, is_advised) = (words, false);
-        } else if let Some(hint) = hint.filter(|_| !is_advised) {
-            // It has got no further for two looks.
+
+        let (state, hint) = match daemon {
+            Some(pid) => {
+                let (state, hint) = diagnose::held_up(program, pid);
+                (state, Some(hint))
+            }
+            None => ("it has not started".to_owned(), None),
+        };
+        let progress = format!("{state}; last log line: {}", last_line.unwrap_or("nothing"));
+        if progress != last_progress {
+            eprintln!("waiting for the daemon: {progress}");
+            last_progress = progress;
+            has_printed_hint = false;
+        } else if let Some(hint) = hint
+            && !has_printed_hint
+        {
+            // The daemon has made no progress between two checks.
             eprintln!("{}", hints::line(&hint));
-            is_advised = true;
+            has_printed_hint = true;
         }
     }
 }
 
-/// Says in one line what runs now; in JSON its whole status.
-pub(super) fn say(client: &Client, run_dir: &Path) -> Outcome {
+/// Prints a one-line summary of the new daemon, or its whole status as JSON.
+pub(super) fn report(client: &Client, run_dir: &Path) -> Outcome {
     let daemon = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
     let status = status(run_dir);
     if !client.json {
-        let what = status.as_ref().map(in_words).unwrap_or_default();
-        eprintln!("{} started{what}", client.program);
+        let summary = status.as_ref().map(summary).unwrap_or_default();
+        eprintln!("{} started{summary}", client.program);
     }
+
     let proxy = daemon
         .probe("/proxyaddrs", TIMEOUT)
-        .map(|answer| answer.body)
+        .map(|response| response.body)
         .unwrap_or_default();
     for address in proxy
         .lines()
@@ -109,7 +123,10 @@ pub(super) fn say(client: &Client, run_dir: &Path) -> Outcome {
     {
         eprintln!("the Docker proxy listens on {address}");
     }
-    status.iter().for_each(warn);
+
+    if let Some(status) = &status {
+        warn(status);
+    }
     client.say(&status, "")
 }
 
@@ -125,34 +142,36 @@ pub(crate) fn status(run_dir: &Path) -> Option<Status> {
     let daemon = Endpoint::Unix(run_dir.join(api::SOCKET_NAME));
     // This request waits until the rules of network policy are loaded or refused. Its answer is not needed.
     let _ = daemon.probe(api::v1::policy::STATUS_ROUTE, TIMEOUT);
-    let end = clock::now() + PEER_WAIT;
+
+    let deadline = clock::now() + PEER_WAIT;
     loop {
         let status: Status =
             serde_json::from_str(&daemon.probe("/v1/status", TIMEOUT).ok()?.body).ok()?;
-        let any = |states: [&str; 2]| {
+        let has_link_in = |states: [&str; 2]| {
             status
                 .connections
                 .iter()
-                .any(|it| states.contains(&it.state.as_str()))
+                .any(|link| states.contains(&link.state.as_str()))
         };
         let is_decided = status.targets.is_empty()
-            || any(["pending", "established"])
-            || !any(["connecting", "waiting"]);
-        if is_decided || clock::now() >= end {
+            || has_link_in(["pending", "established"])
+            || !has_link_in(["connecting", "waiting"]);
+        if is_decided || clock::now() >= deadline {
             return Some(status);
         }
         std::thread::sleep(PEER_POLL);
     }
 }
 
-pub(crate) fn in_words(status: &Status) -> String {
+/// Returns the part of the summary that follows "started" or "runs".
+pub(crate) fn summary(status: &Status) -> String {
     let Status {
         name,
         nickname,
         port,
         ..
     } = status;
-    let secrecy = if status.encryption {
+    let encryption = if status.encryption {
         "encrypted"
     } else {
         "not encrypted"
@@ -162,16 +181,18 @@ pub(crate) fn in_words(status: &Status) -> String {
         .as_ref()
         .map(|ipam| format!(", range {}", ipam.range));
     let range = range.unwrap_or_default();
+
     let peers = match status.targets.len() {
         0 => String::new(),
         1 => ", 1 peer".to_owned(),
         count => format!(", {count} peers"),
     };
-    let has_failed = status.connections.iter().all(|it| it.error.is_some());
+    let has_failed = status.connections.iter().all(|link| link.error.is_some());
     let state = if peers.is_empty() || !has_failed {
         ""
     } else {
         " (not connected)"
     };
-    format!(" as {name}({nickname}): port {port}, {secrecy}{range}{peers}{state}")
+
+    format!(" as {name}({nickname}): port {port}, {encryption}{range}{peers}{state}")
 }

@@ -29,13 +29,15 @@ const ABSENCE_DELAY: Duration = Duration::from_secs(3);
 /// Returns the addresses of this host inside the Weft network.
 pub(super) fn exposed(running: &Running) -> anyhow::Result<Vec<IpAddr>> {
     let addresses = Netlink::open().and_then(|mut netlink| {
-        let bridge = netlink.link(&running.args.host.weave_bridge)?;
-        bridge.map_or(Ok(Vec::new()), |it| netlink.addresses(&it))
+        match netlink.link(&running.args.host.weave_bridge)? {
+            Some(bridge) => netlink.addresses(&bridge),
+            None => Ok(Vec::new()),
+        }
     });
     Ok(addresses
         .context("reading the bridge")?
         .iter()
-        .map(|it| it.address())
+        .map(|cidr| cidr.address())
         .collect())
 }
 
@@ -50,13 +52,16 @@ pub(super) fn survey(
         nickname: nickname.clone(),
     };
     let (reachable, gone) = by_reach(&status);
-    let ring = status.ipam.iter().flat_map(|it| &it.ring);
-    let owners = ring.filter(|it| !it.reachable).map(|it| it.peer.clone());
+    let ring = status.ipam.iter().flat_map(|ipam| &ipam.ring);
+    let owners = ring
+        .filter(|share| !share.reachable)
+        .map(|share| share.peer.clone());
     let lost = status.lost_peers.iter();
     let connected = status
         .connections
         .iter()
-        .filter_map(|it| Some((it.name.clone()?, address(it)?.ip())));
+        .filter_map(|link| Some((link.name.clone()?, address(link)?.ip())));
+
     Survey {
         peer: peer(&status.name, &status.nickname),
         file,
@@ -64,12 +69,12 @@ pub(super) fn survey(
         reachable,
         absent: lost
             .clone()
-            .map(|it| peer(&it.name, &it.nickname))
+            .map(|lost| peer(&lost.name, &lost.nickname))
             .chain(gone)
             .chain(owners)
             .collect(),
         neighbours: connected
-            .chain(lost.filter_map(|it| Some((it.name.clone(), it.address?))))
+            .chain(lost.filter_map(|lost| Some((lost.name.clone(), lost.address?))))
             .collect(),
         exposed,
         trusted_subnets: status.trusted_subnets.clone(),
@@ -78,18 +83,29 @@ pub(super) fn survey(
 
 /// Divides the other peers into those that are connected, directly or not, and those that have only just left the topology.
 pub(super) fn by_reach(status: &Status) -> (Vec<Peer>, Vec<Peer>) {
-    let entries = BTreeMap::from_iter(status.peers.iter().map(|it| (&it.name, it)));
-    let (mut reached, mut queue) = (BTreeSet::from([&status.name]), vec![&status.name]);
+    let entries = BTreeMap::from_iter(status.peers.iter().map(|peer| (&peer.name, peer)));
+
+    // Traverse the topology from this host.
+    let mut reached = BTreeSet::from([&status.name]);
+    let mut queue = vec![&status.name];
     while let Some(name) = queue.pop() {
-        let listed = entries.get(name).into_iter().flat_map(|it| &it.connections);
-        queue.extend(listed.map(|it| &it.name).filter(|it| reached.insert(*it)));
+        let listed = entries
+            .get(name)
+            .into_iter()
+            .flat_map(|peer| &peer.connections);
+        queue.extend(
+            listed
+                .map(|link| &link.name)
+                .filter(|name| reached.insert(*name)),
+        );
     }
-    let others = status.peers.iter().filter(|it| it.name != status.name);
-    let others = others.map(|it| Peer {
-        name: it.name.clone(),
-        nickname: it.nickname.clone(),
+
+    let others = status.peers.iter().filter(|peer| peer.name != status.name);
+    let others = others.map(|peer| Peer {
+        name: peer.name.clone(),
+        nickname: peer.nickname.clone(),
     });
-    others.partition(|it| reached.contains(&it.name))
+    others.partition(|peer| reached.contains(&peer.name))
 }
 
 fn address(connection: &Connection) -> Option<SocketAddr> {
@@ -104,25 +120,27 @@ pub(super) fn forget(client: &Client, addresses: &[IpAddr]) -> Outcome {
         status
             .connections
             .iter()
-            .filter(|it| it.state == "established"),
+            .filter(|link| link.state == "established"),
     );
     // A host that was dialled is known to accept connections.
-    neighbours.sort_by_key(|it| !it.outbound);
+    neighbours.sort_by_key(|link| !link.outbound);
+
     // Behind a NAT, a remaining peer can have the same address.
     let is_shared = |ip: &IpAddr| {
         neighbours
             .iter()
-            .any(|it| address(it).is_some_and(|it| it.ip() == *ip))
+            .any(|link| address(link).is_some_and(|address| address.ip() == *ip))
     };
     let is_expelled = |target: &String| {
         let resolved = split(target)
             .map(|(host, _)| addresses_of(&host))
             .unwrap_or_default();
-        resolved.iter().any(|it| addresses.contains(it)) && !resolved.iter().any(is_shared)
+        resolved.iter().any(|ip| addresses.contains(ip)) && !resolved.iter().any(is_shared)
     };
-    let substitutes = neighbours.iter().filter_map(|it| {
-        let address = address(it)?;
-        let has_own_port = it.outbound && address.port() != status.port;
+
+    let substitutes = neighbours.iter().filter_map(|link| {
+        let address = address(link)?;
+        let has_own_port = link.outbound && address.port() != status.port;
         Some(if has_own_port {
             address.to_string()
         } else {
@@ -130,8 +148,10 @@ pub(super) fn forget(client: &Client, addresses: &[IpAddr]) -> Outcome {
         })
     });
     let substitutes = Vec::from_iter(substitutes.take(SUBSTITUTES));
+
+    // Returns the new list of peers, or `None` if it does not change.
     let without = |peers: &[String]| {
-        let kept = Vec::from_iter(peers.iter().filter(|it| !is_expelled(it)).cloned());
+        let kept = Vec::from_iter(peers.iter().filter(|peer| !is_expelled(peer)).cloned());
         (kept.len() < peers.len()).then(|| {
             if kept.is_empty() {
                 substitutes.clone()
@@ -140,23 +160,24 @@ pub(super) fn forget(client: &Client, addresses: &[IpAddr]) -> Outcome {
             }
         })
     };
+
     if let Some(targets) = without(&status.targets) {
-        let mut fields = Vec::from_iter(targets.iter().map(|it| ("peer", it.as_str())));
+        let mut fields = Vec::from_iter(targets.iter().map(|target| ("peer", target.as_str())));
         fields.push(("replace", "true"));
         client
             .waiting("the resolver")
             .post_form("/connect", &fields)?;
     }
+
     let running = Running::find(client.program)?.context("its daemon is not running")?;
-    if let Some(peers) =
-        without(&running.args.peers).filter(|_| running.given.from_file.contains(PEERS))
+    if let Some(peers) = without(&running.args.peers)
+        && running.given.from_file.contains(PEERS)
     {
-        let mut draft = Draft::open(
-            &running
-                .args
-                .config
-                .map_or_else(settings_file, PathBuf::from),
-        )?;
+        let path = running
+            .args
+            .config
+            .map_or_else(settings_file, PathBuf::from);
+        let mut draft = Draft::open(&path)?;
         draft.set(PEERS, &peers)?;
         draft.save()?;
     }
@@ -171,13 +192,15 @@ pub(super) fn reclaim(client: &Client, name: &str) -> Result<u64, Failure> {
             .waiting("the other peers to agree")
             .call("DELETE", &path, None, None)
     };
-    let said = remove()?;
+    let response = remove()?;
     // The daemon may not have recorded the peer's absence yet, and would then report it as lost.
     std::thread::sleep(ABSENCE_DELAY);
     remove()?;
-    Ok(said
+
+    // The response begins with the number of addresses.
+    let count = response
         .split(' ')
         .next()
-        .and_then(|it| it.parse().ok())
-        .unwrap_or(0))
+        .and_then(|word| word.parse().ok());
+    Ok(count.unwrap_or(0))
 }

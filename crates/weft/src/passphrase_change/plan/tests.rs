@@ -14,7 +14,7 @@ fn peer(number: u8, nickname: &str) -> Peer {
 /// Returns member `number` of the hosts 1 to 3, which are connected. Host 4 is down.
 fn member(number: u8) -> Member {
     let host = |number| peer(number, &format!("host{number}"));
-    let others = || (1..=3).filter(|it| *it != number);
+    let others = || (1..=3).filter(|other| *other != number);
     let address = |number| IpAddr::from([192, 0, 2, number]);
     let survey = Survey {
         peer: host(number),
@@ -25,7 +25,9 @@ fn member(number: u8) -> Member {
         },
         reachable: others().map(host).collect(),
         absent: vec![host(4)],
-        neighbours: others().map(|it| (host(it).name, address(it))).collect(),
+        neighbours: others()
+            .map(|other| (host(other).name, address(other)))
+            .collect(),
         exposed: Vec::new(),
         trusted_subnets: Vec::new(),
     };
@@ -38,7 +40,7 @@ fn member(number: u8) -> Member {
 }
 
 fn plan(members: &[Member], expelled: Option<&str>) -> Result<Plan, String> {
-    Plan::new(members, &"new".to_owned(), expelled).map_err(|it| it.to_string())
+    Plan::new(members, &"new".to_owned(), expelled).map_err(|error| error.to_string())
 }
 
 fn refusal(members: &[Member], expelled: Option<&str>) -> String {
@@ -111,7 +113,7 @@ fn run(hosts: &mut [Pair<u64>], new: u64, mut steps: u64, is_torn: bool) -> bool
             let can_connect = |one: &Pair<u64>| {
                 hosts
                     .iter()
-                    .all(|it| one.has(&it.primary) || it.has(&one.primary))
+                    .all(|other| one.has(&other.primary) || other.has(&one.primary))
             };
             assert!(hosts.iter().all(can_connect), "{hosts:?}");
         }

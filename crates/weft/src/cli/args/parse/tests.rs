@@ -83,8 +83,11 @@ fn a_value_may_look_like_a_flag() {
     assert_eq!(args.daemon.mesh.name.as_deref(), Some(""));
 }
 
-/// What `daemon` is told by variables and flags.
-fn told(variables: &[(&str, &[u8])], flags: &[&str]) -> Result<(DaemonArgs, Given), UsageError> {
+/// Parses `daemon` with these variables and flags.
+fn parse_daemon(
+    variables: &[(&str, &[u8])],
+    flags: &[&str],
+) -> Result<(DaemonArgs, Given), UsageError> {
     use std::os::unix::ffi::OsStrExt;
     let words = [&["daemon"], flags].concat();
     let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
@@ -105,7 +108,7 @@ fn told(variables: &[(&str, &[u8])], flags: &[&str]) -> Result<(DaemonArgs, Give
 
 #[test]
 fn a_flag_comes_before_its_variable_and_the_variable_before_the_default() {
-    let (args, given) = told(
+    let (args, given) = parse_daemon(
         &[
             ("WEAVE_PORT", b"7000"),
             ("WEAVE_MTU", b"1400"),
@@ -142,7 +145,7 @@ fn an_empty_variable_is_absent_but_for_the_one_that_means_off() {
         "WEFT_LOG",
     ];
     let empty: Vec<(&str, &[u8])> = empty.map(|name| (name, &b""[..])).to_vec();
-    let (args, _) = told(&empty, &[]).expect("valid");
+    let (args, _) = parse_daemon(&empty, &[]).expect("valid");
     assert_eq!(args.mesh.port, 6783);
     assert_eq!(args.host.mtu, None);
     assert_eq!(args.api.http_addr, api::DEFAULT_HTTP_ADDR);
@@ -160,8 +163,8 @@ fn an_empty_variable_is_absent_but_for_the_one_that_means_off() {
 #[test]
 fn a_variable_switches_on_by_being_there_and_a_flag_switches_off_again() {
     let is_without = |value: &[u8], flags: &[&str]| {
-        let told = told(&[("WEAVE_NO_FASTDP", value)], flags);
-        told.expect("valid").0.host.no_fastdp
+        let parsed = parse_daemon(&[("WEAVE_NO_FASTDP", value)], flags);
+        parsed.expect("valid").0.host.no_fastdp
     };
     assert!(is_without(b"1", &[]));
     assert!(is_without(b"0", &[]));
@@ -170,7 +173,8 @@ fn a_variable_switches_on_by_being_there_and_a_flag_switches_off_again() {
 
 #[test]
 fn a_variable_that_cannot_be_read_is_named_and_a_secret_not_repeated() {
-    let mistake = |name: &str, value: &[u8]| told(&[(name, value)], &[]).err().expect("refused");
+    let mistake =
+        |name: &str, value: &[u8]| parse_daemon(&[(name, value)], &[]).err().expect("refused");
     assert_eq!(
         mistake("WEAVE_PASSWORD", b"s\xffcret"),
         UsageError::VariableNotText("WEAVE_PASSWORD".into())
