@@ -31,6 +31,7 @@ impl Apt {
         fs::create_dir_all(directory.join("lists/partial"))
             .and_then(|()| fs::write(directory.join("sources.list"), String::from_iter(lines)))
             .map_err(|error| format!("{}: {error}", directory.display()))?;
+
         let apt = Self {
             directory: directory.to_owned(),
             architecture: architecture.map(str::to_owned),
@@ -54,6 +55,7 @@ impl Apt {
             apt.args(["-o", &format!("APT::Architecture={architecture}")]);
             apt.args(["-o", &format!("APT::Architectures={architecture}")]);
         }
+
         apt.args(["-o", "Dir::Etc::sourceparts=/dev/null"])
             .args(["-o", "Dir::State::status=/dev/null"])
             .args(["-o", "APT::Sandbox::User=root"])
@@ -76,7 +78,8 @@ impl Apt {
         self.run("apt-get", &[&["download", "-qq"], names].concat())?;
         let entries = fs::read_dir(&self.directory).map_err(|error| error.to_string())?;
         let files = entries.flatten().map(|entry| entry.path());
-        let is_package = |file: &PathBuf| file.extension().is_some_and(|it| it == "deb");
+        let is_package =
+            |file: &PathBuf| file.extension().is_some_and(|extension| extension == "deb");
         Ok(files.filter(is_package).collect())
     }
 

@@ -28,7 +28,7 @@ pub struct Bundle {
 }
 
 enum Source {
-    /// The system's `runc` has to do for these, because a newer one needs a newer C library.
+    /// Packages of [`SUITE`]. They use the system's `runc`, because a newer one needs a newer C library.
     Debian(&'static [&'static str]),
     /// One program of a release of Debian with all its libraries, so that it runs on any system. It is in `start`.
     SelfContained {
@@ -226,7 +226,7 @@ impl Bundle {
         require::found(&self.wanted(), self.find())
     }
 
-    /// Says what is missing without it.
+    /// Describes the bundle for the message of a skipped test.
     pub fn wanted(&self) -> String {
         format!("{}, unpacked in target/{}", self.title, self.directory)
     }
@@ -280,6 +280,7 @@ impl Bundle {
         println!("fetching {} into {}", self.title, root.display());
         let part = root.with_extension("part");
         let _ = fs::remove_dir_all(&part);
+
         Apt::new(&root.with_extension("apt"), None, &[(source, SUITE)])?.unpack(names, &part)?;
         fs::rename(part, &root).map_err(|error| error.to_string())
     }
@@ -294,6 +295,7 @@ impl Bundle {
         println!("fetching {} into {}", self.title, root.display());
         let part = root.with_extension("part");
         let _ = fs::remove_dir_all(&part);
+
         let apt = Apt::new(&root.with_extension("apt"), None, &[source])?;
         let names = apt.with_dependencies(&[package])?;
         apt.unpack(&Vec::from_iter(names.iter().map(String::as_str)), &part)?;
@@ -306,12 +308,14 @@ impl Bundle {
         let root = self.root();
         println!("fetching {} into {}", self.title, root.display());
         let _ = fs::remove_dir_all(&root);
+
         let mut create = command(micromamba);
         create.args(["create", "--yes", "--quiet", "--channel", "conda-forge"]);
         create
             .arg("--root-prefix")
             .arg(root.with_file_name("mamba"));
         output(create.arg("--prefix").arg(&root).args(names))?;
+
         fs::write(root.join(COMPLETE), "").map_err(|error| error.to_string())
     }
 }
@@ -322,6 +326,7 @@ fn write_start_script(root: &Path, program: &str) -> io::Result<()> {
     let loaders = LIBRARIES.map(|directory| format!("{directory}/ld-linux-x86-64.so.2"));
     let loader = loaders.iter().find(|loader| root.join(loader).exists());
     let loader = loader.ok_or_else(|| io::Error::other("its C library is not that of x86-64"))?;
+
     let path = LIBRARIES
         .map(|directory| format!("$root/{directory}"))
         .join(":");
@@ -363,6 +368,7 @@ fn debian_source() -> Option<String> {
         let address = listed.lines().find_map(|line| line.strip_prefix("Debian "));
         address.map(str::to_owned)
     };
+
     find().or_else(|| {
         // The labels are in the lists, which may be missing. One source that fails does not spoil the others.
         let _ = apt(&["-qq", "update"]);

@@ -1,4 +1,4 @@
-//! Recording the underlay, and looking for container bytes in the record.
+//! Captures the underlay's packets, and searches the capture for container payload.
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
@@ -13,10 +13,10 @@ use crate::polling::Stopwatch;
 /// Sixteen bytes that every container payload of the tests is made of.
 pub const MARKER: &[u8; 16] = b"WEFT-TRIPWIRE-01";
 
-/// A record that has not grown for so long is complete.
+/// A capture file that has not grown for so long is complete.
 const SETTLE: Duration = Duration::from_millis(300);
 
-/// A record that still grows after so long is complete enough.
+/// The longest time to wait for a capture file to stop growing.
 const SETTLE_MAX: Duration = Duration::from_secs(5);
 
 /// A running capture of all ports of a switch.
@@ -26,7 +26,7 @@ pub struct Capture {
 }
 
 impl Capture {
-    /// Returns when the capture is really running.
+    /// Starts a capture, and returns once `tcpdump` is listening.
     pub fn start(switch: &Namespace, directory: &Path) -> Self {
         let file = directory.join("underlay.pcap");
         let mut tcpdump = switch
@@ -39,31 +39,35 @@ impl Capture {
             .stderr(Stdio::piped())
             .spawn()
             .expect("tcpdump starts");
-        let mut words = BufReader::new(tcpdump.stderr.take().expect("piped above"));
+
+        let mut stderr = BufReader::new(tcpdump.stderr.take().expect("piped above"));
         let mut line = String::new();
         while !line.contains("listening on") {
             line.clear();
-            let length = words.read_line(&mut line).expect("tcpdump speaks text");
+            let length = stderr.read_line(&mut line).expect("tcpdump speaks text");
             assert_ne!(length, 0, "tcpdump ended before it listened");
         }
+
         // Whatever tcpdump says later is of no interest, but its pipe must not break.
-        std::thread::spawn(move || std::io::copy(&mut words, &mut std::io::sink()));
+        std::thread::spawn(move || std::io::copy(&mut stderr, &mut std::io::sink()));
         Self { tcpdump, file }
     }
 
     /// Ends the capture, once what is on its way has been written, and returns the bytes recorded.
     pub fn stop(mut self) -> Vec<u8> {
         let size = || std::fs::metadata(&self.file).map_or(0, |metadata| metadata.len());
-        let (watch, mut last) = (Stopwatch::start(), None);
-        while last != Some(size()) && watch.elapsed() < SETTLE_MAX {
-            last = Some(size());
+        let watch = Stopwatch::start();
+        let mut last_size = None;
+        while last_size != Some(size()) && watch.elapsed() < SETTLE_MAX {
+            last_size = Some(size());
             std::thread::sleep(SETTLE);
         }
+
         self.end();
         std::fs::read(&self.file).expect("tcpdump wrote its file")
     }
 
-    /// Ends the capture and returns what of it a tcpdump filter lets through, one packet per line.
+    /// Ends the capture and returns the packets that match a tcpdump filter, one per line.
     pub fn matching(self, filter: &str) -> String {
         let file = self.file.clone();
         self.stop();

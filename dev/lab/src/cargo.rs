@@ -7,8 +7,8 @@ use std::process::{Command, Stdio};
 
 use crate::Outcome;
 
-/// How the variables begin in which `cargo run` describes the package it runs.
-const ABOUT_THIS_PACKAGE: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];
+/// The prefixes of the variables in which `cargo run` describes the package that it runs.
+const PACKAGE_VARIABLE_PREFIXES: [&str; 2] = ["CARGO_PKG_", "CARGO_MANIFEST_"];
 
 /// The directory of the workspace's `Cargo.toml`.
 pub fn workspace_root() -> PathBuf {
@@ -45,9 +45,9 @@ pub fn without_package_variables(program: impl AsRef<OsStr>) -> Command {
     command.current_dir(workspace_root());
     for (name, _) in std::env::vars_os() {
         let text = name.to_string_lossy();
-        if ABOUT_THIS_PACKAGE
+        if PACKAGE_VARIABLE_PREFIXES
             .iter()
-            .any(|start| text.starts_with(start))
+            .any(|prefix| text.starts_with(prefix))
         {
             command.env_remove(&name);
         }
@@ -55,13 +55,13 @@ pub fn without_package_variables(program: impl AsRef<OsStr>) -> Command {
     command
 }
 
-/// Builds the release binary and says where it is.
+/// Builds the release binary, and returns its path.
 pub fn build_release() -> Outcome<PathBuf> {
     println!("building weft");
     build_weft("release")
 }
 
-/// Builds the binary, with cargo saying what it is at, and says where it is.
+/// Builds the binary while Cargo shows its progress, and returns its path.
 pub fn build_weft(profile: &str) -> Outcome<PathBuf> {
     build_weft_with(cargo(&["build", "--profile", profile]))
 }
@@ -70,7 +70,7 @@ pub fn build_weft(profile: &str) -> Outcome<PathBuf> {
 pub fn build_weft_with(mut build: Command) -> Outcome<PathBuf> {
     let output = build
         .args(["--package", "weft", "--bin", "weft"])
-        // What is wrong is for people, on standard error.
+        // Artifacts are listed as JSON, while diagnostics stay readable on standard error.
         .arg("--message-format=json-render-diagnostics")
         .stderr(Stdio::inherit())
         .output()
@@ -78,6 +78,7 @@ pub fn build_weft_with(mut build: Command) -> Outcome<PathBuf> {
     if !output.status.success() {
         return Err("weft does not build".to_owned());
     }
+
     String::from_utf8_lossy(&output.stdout)
         .lines()
         .filter_map(|line| line.split("\"executable\":\"").nth(1)?.split('"').next())

@@ -30,20 +30,21 @@ pub struct Attachment {
 impl Plugins {
     /// Links the host's `weft` under the names of its plugins. `others` is a directory with further plugins.
     pub fn new(host: &Host, others: Option<PathBuf>) -> Outcome<Self> {
-        let own = host.path("cni");
-        let link = |name: &&str| std::os::unix::fs::symlink(host.program(), own.join(name));
-        std::fs::create_dir_all(&own)
+        let directory = host.path("cni");
+        let link = |name: &&str| std::os::unix::fs::symlink(host.program(), directory.join(name));
+        std::fs::create_dir_all(&directory)
             .and_then(|()| {
                 ["weave-net", "weave-ipam", "weft-cni"]
                     .iter()
                     .try_for_each(link)
             })
-            .map_err(|error| format!("{}: {error}", own.display()))?;
+            .map_err(|error| format!("{}: {error}", directory.display()))?;
+
         Ok(Self {
             namespace: host.namespace.name().to_owned(),
             run_directory: host.path("run"),
             state_directory: host.path("state"),
-            path: [own].into_iter().chain(others).collect(),
+            path: [directory].into_iter().chain(others).collect(),
         })
     }
 
@@ -60,6 +61,7 @@ impl Plugins {
             &self.namespace,
             file.as_deref().unwrap_or_else(|| Path::new(plugin)),
         );
+
         command.env_clear().env("PATH", search_path());
         command
             .env("WEFT_RUN_DIR", &self.run_directory)
@@ -86,11 +88,11 @@ pub fn start(command: &mut Command, configuration: &str) -> Outcome<Child> {
     let mut child = command
         .spawn()
         .map_err(|error| format!("{command:?}: {error}"))?;
-    // A plugin that stops reading says why.
-    let _ = child
-        .stdin
-        .take()
-        .map(|mut pipe| pipe.write_all(configuration.as_bytes()));
+
+    if let Some(mut pipe) = child.stdin.take() {
+        // A plugin that stops reading reports the reason itself.
+        let _ = pipe.write_all(configuration.as_bytes());
+    }
     Ok(child)
 }
 

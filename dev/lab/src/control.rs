@@ -1,4 +1,4 @@
-//! The HTTP interface that daemons of both kinds have, asked from inside their host.
+//! A client for the HTTP API that Weave Net and Weft both have, used from inside a host.
 //!
 //! The client is the lab's own: tests do not rely on what they test, and `xtask` builds without serde.
 
@@ -8,10 +8,10 @@ use std::net::TcpStream;
 use crate::polling::LONG;
 use crate::program::text;
 
-/// Where it is.
+/// The address of the API.
 pub const ADDRESS: &str = "127.0.0.1:6784";
 
-/// Status and body of an answer.
+/// An HTTP response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Said {
     /// The status code.
@@ -28,9 +28,9 @@ impl Said {
     }
 }
 
-/// One request to the daemon of the network namespace this thread is in.
+/// Sends one request to the daemon in this thread's network namespace.
 pub fn request(method: &str, path: &str) -> Result<Said, String> {
-    // An answer to HTTP/1.0 is not cut into chunks, and ends with its connection.
+    // A response to HTTP/1.0 is not chunked, and ends when the connection closes.
     let head = format!("{method} {path} HTTP/1.0\r\nHost: {ADDRESS}\r\nContent-Length: 0\r\n\r\n");
     let mut answer = Vec::new();
     let exchange = TcpStream::connect(ADDRESS).and_then(|mut stream| {
@@ -39,13 +39,16 @@ pub fn request(method: &str, path: &str) -> Result<Said, String> {
         stream.read_to_end(&mut answer)
     });
     exchange.map_err(|error| format!("{method} {path}: {error}"))?;
+
     let answer = text(&answer);
     parse(&answer).ok_or_else(|| format!("{method} {path}: not a whole answer: {answer:?}"))
 }
 
+/// Returns `None` if the response is malformed or truncated.
 fn parse(answer: &str) -> Option<Said> {
     let (head, body) = answer.split_once("\r\n\r\n")?;
     let status = head.split(' ').nth(1)?.parse().ok()?;
+
     let head = head.to_ascii_lowercase();
     let mut lengths = head
         .lines()

@@ -16,6 +16,8 @@ const PORT: u16 = 7793;
 const COPIES_MAX: u32 = 10;
 /// How long the last datagrams may take.
 const TAIL: Duration = Duration::from_secs(1);
+/// The limit on reads from one socket at a time. In a broadcast storm the socket is never empty.
+const READS_MAX: usize = 1000;
 
 /// What the containers send, each in its turn.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -52,6 +54,7 @@ impl Copies {
                 .map_err(|error| format!("cannot open a socket at {address}: {error}"))
         };
         let endpoints: Vec<_> = containers.iter().map(open).collect::<Outcome<_>>()?;
+
         let (stop, stopped) = channel();
         let thread = thread::spawn(move || exchange(&endpoints, pattern, interval, &stopped));
         Ok(Self { stop, thread })
@@ -89,9 +92,12 @@ fn exchange(
         containers: endpoints.len(),
         ..Tally::default()
     };
+
     let mut turns = (0..endpoints.len()).cycle();
     while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
         let Some(from) = turns.next() else { break };
+
+        // `None` stands for the broadcast.
         let others =
             (0..endpoints.len()).filter(|to| *to != from && pattern == Pattern::Everything);
         for to in others.map(Some).chain([None]) {
@@ -103,6 +109,8 @@ fn exchange(
         }
         tally.receive(endpoints);
     }
+
+    // Wait for the datagrams that are still under way.
     let watch = Stopwatch::start();
     while watch.elapsed() < TAIL {
         thread::sleep(TAIL / 50);
@@ -111,7 +119,7 @@ fn exchange(
     tally
 }
 
-/// What became of the datagrams. Containers are named by their places in the list.
+/// What became of the datagrams. Containers are named by their indexes in the list.
 #[derive(Debug, Default)]
 pub struct Tally {
     containers: usize,
@@ -124,16 +132,19 @@ pub struct Tally {
 impl Tally {
     fn receive(&mut self, endpoints: &[Endpoint]) {
         let mut bytes = 0_usize.to_be_bytes();
-        for (at, endpoint) in endpoints.iter().enumerate() {
-            // In a storm the socket is never empty.
-            for _ in 0..1000 {
+        for (container, endpoint) in endpoints.iter().enumerate() {
+            for _ in 0..READS_MAX {
                 if endpoint.receiver.recv(&mut bytes).is_err() {
                     break;
                 }
                 let number = usize::from_be_bytes(bytes);
                 // The sender's own kernel gives it a copy of a broadcast.
-                if self.sent.get(number).is_some_and(|(from, _)| *from != at) {
-                    *self.arrivals.entry((number, at)).or_default() += 1;
+                if self
+                    .sent
+                    .get(number)
+                    .is_some_and(|(from, _)| *from != container)
+                {
+                    *self.arrivals.entry((number, container)).or_default() += 1;
                 }
             }
         }
@@ -155,8 +166,8 @@ impl Tally {
         let lost = |(number, &(from, to)): (usize, &(usize, Option<usize>))| {
             let recipients = to.map_or(0..self.containers, |to| to..to + 1);
             recipients
-                .filter(|at| *at != from && is_chosen(from) && is_chosen(*at))
-                .filter(|at| !self.arrivals.contains_key(&(number, *at)))
+                .filter(|container| *container != from && is_chosen(from) && is_chosen(*container))
+                .filter(|container| !self.arrivals.contains_key(&(number, *container)))
                 .count()
         };
         self.sent.iter().enumerate().map(lost).sum()
@@ -214,7 +225,7 @@ mod tests {
     fn a_broadcast_is_lost_once_for_each_chosen_container_that_misses_it() {
         let tally = tally(4, 2);
         assert_eq!((tally.lost_among(|_| true), tally.surplus()), (3, 1));
-        assert_eq!(tally.lost_among(|at| at != 0), 0);
-        assert_eq!(tally.lost_among(|at| at < 2), 1);
+        assert_eq!(tally.lost_among(|container| container != 0), 0);
+        assert_eq!(tally.lost_among(|container| container < 2), 1);
     }
 }

@@ -1,4 +1,4 @@
-//! A Docker engine of one host's own, and containers in it.
+//! A private Docker Engine for one host, and its containers.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -19,7 +19,7 @@ pub struct Engine {
     // Dropped first: it needs the namespace of its host to end.
     process: Dockerd,
     host: Rc<Host>,
-    /// What the usual image was made of.
+    /// The archive from which [`IMAGE`] was imported.
     archive: PathBuf,
 }
 
@@ -30,13 +30,14 @@ impl Engine {
         Self::start_with(host, &["--bip", &format!("172.21.{number}.1/24")])
     }
 
-    /// Starts an engine with flags that say how its bridge is made, and what else is its own.
+    /// Starts an engine with these `dockerd` flags, which include the settings of its bridge.
     pub fn start_with(host: &Rc<Host>, flags: &[&str]) -> Self {
         require::programs(&["dockerd", "docker", "busybox", "tar"]);
         let process = Dockerd::start(host.namespace.name(), &host.path("docker"), flags)
             .unwrap_or_else(|error| panic!("the Docker Engine does not start: {error}"));
         let archive = process.import_busybox(IMAGE).expect("an image is made");
         host.set_environment("DOCKER_HOST", &process.url());
+
         let host = Rc::clone(host);
         Self {
             process,
@@ -78,14 +79,14 @@ impl Engine {
         )
     }
 
-    /// A Docker command, through the proxy.
+    /// Returns a Docker command that goes through the proxy.
     pub fn proxied(&self, arguments: &[&str]) -> Command {
         let mut command = self.host.namespace.entered("docker");
         command.args(["-H", &self.proxy_url()]).args(arguments);
         command
     }
 
-    /// A Docker command, to the engine itself.
+    /// Returns a Docker command that goes directly to the engine.
     pub fn direct(&self, arguments: &[&str]) -> Command {
         let mut command = self.command();
         command.args(arguments);
@@ -98,15 +99,16 @@ impl Engine {
         Answer::new(&run(command.args(["-H", url]).args(arguments)))
     }
 
-    /// Asks by the proxy for something that no client of today would; returns status and body.
+    /// Sends the proxy a raw request that no current client would make. Returns the status code and the body.
     pub fn request(&self, method: &str, path: &str, body: &str) -> (u16, String) {
         let socket = self.host.path("run").join("weave.sock");
         let mut command = self.host.namespace.entered("curl");
         command.args(["-s", "-w", "\\n%{http_code}", "-X", method, "--unix-socket"]);
         command.arg(socket).arg(format!("http://docker{path}"));
         command.args(["-H", "Content-Type: application/json", "-d", body]);
-        let said = text(&run(&mut command).stdout);
-        let (body, status) = said.rsplit_once('\n').unwrap_or_default();
+
+        let printed = text(&run(&mut command).stdout);
+        let (body, status) = printed.rsplit_once('\n').unwrap_or_default();
         (status.parse().unwrap_or_default(), body.to_owned())
     }
 
@@ -127,14 +129,14 @@ impl Engine {
 
     /// Starts a container that does nothing, through the proxy, and returns its id.
     pub fn idle_through(&self, name: &str, options: &[&str]) -> String {
-        let what = ["run", "-d", "--name", name];
-        self.through(&[&what[..], options, &[IMAGE, "sleep", "100000"]].concat())
+        let run_flags = ["run", "-d", "--name", name];
+        self.through(&[&run_flags[..], options, &[IMAGE, "sleep", "100000"]].concat())
     }
 
     /// Starts a container that does nothing, and returns its id.
     pub fn run_idle(&self, name: &str, options: &[&str]) -> String {
-        let what = ["run", "-d", "--name", name];
-        self.docker(&[&what[..], options, &[IMAGE, "sleep", "100000"]].concat())
+        let run_flags = ["run", "-d", "--name", name];
+        self.docker(&[&run_flags[..], options, &[IMAGE, "sleep", "100000"]].concat())
     }
 
     /// Pings from inside a container until there is an answer.
@@ -161,7 +163,7 @@ pub struct Place {
 }
 
 impl Place {
-    /// With a daemon launched like that; `None`, and the test is skipped, without root.
+    /// Starts an engine, and a daemon with these flags. Without root, it returns `None` and the test is skipped.
     pub fn new(number: u8, flags: &[&str]) -> Option<Self> {
         let lab = Lab::plain()?;
         let [host] = lab.hosts(["a"]);
@@ -182,7 +184,7 @@ impl Engine {
         self.process.stop();
     }
 
-    /// Starts the engine again after a stop; it starts the containers that are to run always.
+    /// Starts the engine again after a stop; it starts the containers whose restart policy is `always`.
     pub fn start_again(&mut self) {
         self.process.start_again().expect("the engine starts again");
     }
@@ -197,6 +199,7 @@ impl Engine {
         tar.args(["--dereference", "--transform=s|.*/||", "-cf"]);
         let packed = run(tar.args([&archive, &busybox]).args(&libraries));
         assert!(packed.status.success(), "{}", text(&packed.stderr));
+
         let loader = libraries
             .iter()
             .filter_map(|path| path.to_str())
@@ -219,7 +222,7 @@ impl Engine {
         self.import(&archive, name, &[&format!("CMD {command:?}")]);
     }
 
-    /// Makes an image of the usual one with changes in the words of a Dockerfile.
+    /// Makes a variant of [`IMAGE`]. Each change is a Dockerfile instruction.
     pub fn image(&self, name: &str, changes: &[&str]) {
         self.import(&self.archive, name, changes);
     }

@@ -15,7 +15,7 @@ pub const BUSYBOX_IMAGE: &str = "demo/busybox";
 /// If this variable is set, engines keep their images in containerd's store instead of the classic one.
 pub const CONTAINERD_STORE: &str = "WEFT_TEST_CONTAINERD_STORE";
 
-/// The flag with which one engine does so.
+/// The flag that selects containerd's store for one engine.
 pub const CONTAINERD_STORE_FLAG: &str = "--feature=containerd-snapshotter=true";
 
 /// The settings of a containerd that serves only Docker, and keeps all its files in its own directories.
@@ -29,18 +29,18 @@ disabled_plugins = [
 ]
 "#;
 
-/// What it says in all its runs, in its directory.
+/// The log of all the engine's runs, in its directory.
 const LOG: &str = "engine.log";
 
 /// Prepares cgroup v2 for containers. If the lab itself runs in a container, runc cannot enable the controllers on its own.
 const DELEGATE_CONTROLLERS: &str = concat!(include_str!("cgroups.sh"), "delegate /sys/fs/cgroup");
 
-/// Where the engine with that directory listens, beside it, as Docker's tools write it.
+/// Returns the URL of an engine's socket, which is beside its directory.
 pub fn url(directory: &Path) -> String {
     format!("unix://{}", directory.with_extension("sock").display())
 }
 
-/// An engine with everything of its own but the programs. It ends with this value, after its containers.
+/// A Docker Engine with private directories and sockets. Dropping it removes its containers and stops it.
 pub struct Dockerd {
     netns: String,
     directory: PathBuf,
@@ -51,7 +51,7 @@ pub struct Dockerd {
 }
 
 impl Dockerd {
-    /// Starts one and waits until it answers. `flags` say how its bridge is made, and what else is its own.
+    /// Starts an engine and waits until it responds. `flags` go to `dockerd`, and include the settings of its bridge.
     pub fn start(netns: &str, directory: &Path, flags: &[&str]) -> Result<Self, String> {
         output(command("sh").args(["-ec", DELEGATE_CONTROLLERS]))?;
 
@@ -105,12 +105,13 @@ impl Dockerd {
                 has_ended().map_err(|_| String::new())
             });
         }
+
         // It has ended, or is too stuck to end by itself.
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
 
-    /// Starts it again after a stop; it starts the containers that are to run always.
+    /// Starts it again after a stop; it starts the containers whose restart policy is `always`.
     pub fn start_again(&mut self) -> Result<(), String> {
         self.process = spawn(&self.netns, &self.directory, &self.flags)?;
         self.wait_ready()
@@ -121,7 +122,7 @@ impl Dockerd {
         url(&self.directory)
     }
 
-    /// Docker's client, to this engine.
+    /// Returns a `docker` command for this engine.
     pub fn client(&self) -> Command {
         let mut client = netns::entered(&self.netns, "docker");
         client.args(["-H", &self.url()]);
@@ -132,6 +133,7 @@ impl Dockerd {
     pub fn import_busybox(&self, name: &str) -> Result<PathBuf, String> {
         let root = self.directory.join("root");
         crate::image::fill_with_busybox(&root)?;
+
         let archive = self.directory.join("image.tar");
         output(
             command("tar")
@@ -141,11 +143,12 @@ impl Dockerd {
                 .arg(&archive)
                 .arg("."),
         )?;
+
         self.import(&archive, name, &[])?;
         Ok(archive)
     }
 
-    /// Makes an image of an archive, with changes in the words of a Dockerfile.
+    /// Imports an archive as an image. Each change is a Dockerfile instruction.
     pub fn import(&self, archive: &Path, name: &str, changes: &[&str]) -> Result<(), String> {
         let changes = changes.iter().flat_map(|change| ["-c", change]);
         output(
@@ -166,6 +169,7 @@ impl Dockerd {
             }
             output(self.client().arg("version")).map(|_| Ok(()))
         });
+
         answer.flatten().map_err(|error| {
             let log = text(&fs::read(self.directory.join(LOG)).unwrap_or_default());
             let lines: Vec<&str> = log.lines().collect();
@@ -183,9 +187,10 @@ impl Drop for Dockerd {
             let _ = output(self.client().args(["rm", "-f", id]));
         }
         self.stop();
-        // Network namespaces the engine keeps by a mount; gone already if it could tidy up.
-        let kept = fs::read_dir(self.directory.join("exec/netns"));
-        for entry in kept.into_iter().flatten().flatten() {
+
+        // The engine keeps network namespaces as mounts, which remain unless it has shut down cleanly.
+        let mounts = fs::read_dir(self.directory.join("exec/netns"));
+        for entry in mounts.into_iter().flatten().flatten() {
             let _ = output(command("umount").arg(entry.path()));
         }
     }
@@ -212,8 +217,8 @@ fn start_containerd(netns: &str, directory: &Path, socket: &Path) -> Result<Runn
     let containerd = Running(spawned().map_err(|error| format!("containerd: {error}"))?);
 
     try_for("the socket of containerd", LONG, || {
-        let said = || text(&fs::read(&log).unwrap_or_default());
-        socket.exists().then_some(()).ok_or_else(said)
+        let read_log = || text(&fs::read(&log).unwrap_or_default());
+        socket.exists().then_some(()).ok_or_else(read_log)
     })?;
     Ok(containerd)
 }
@@ -223,8 +228,9 @@ fn spawn(netns: &str, directory: &Path, flags: &[String]) -> Result<Child, Strin
         fs::create_dir_all(directory)?;
         let log = directory.join(LOG);
         let log = File::options().append(true).create(true).open(log)?;
+
         let mut engine = if flags.iter().any(|flag| flag == "--userns-remap") {
-            with_other_users(netns, directory)?
+            with_subordinate_ids(netns, directory)?
         } else {
             netns::entered(netns, "dockerd")
         };
@@ -245,10 +251,11 @@ fn spawn(netns: &str, directory: &Path, flags: &[String]) -> Result<Child, Strin
     spawned().map_err(|error| format!("dockerd in {}: {error}", directory.display()))
 }
 
-/// An engine that sees other ranges of users than the machine has.
-fn with_other_users(netns: &str, directory: &Path) -> std::io::Result<Command> {
+/// Returns a `dockerd` command that sees its own `/etc/subuid` and `/etc/subgid`, for `--userns-remap`.
+fn with_subordinate_ids(netns: &str, directory: &Path) -> std::io::Result<Command> {
     let ranges = directory.join("users");
     fs::write(&ranges, "nobody:100000:65536\nnogroup:100000:65536\n")?;
+
     let script = "for file in /etc/subuid /etc/subgid; do mount --bind \"$0\" $file || exit; done; exec dockerd \"$@\"";
     let mut command = netns::entered(netns, "unshare");
     command.args(["--mount", "sh", "-c", script]).arg(ranges);

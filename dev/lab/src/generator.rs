@@ -39,7 +39,7 @@ use crate::Outcome;
 use crate::payload::{Checksum, marked};
 use crate::polling::Stopwatch;
 pub use runtime::command;
-use runtime::{PATIENCE, percentiles};
+use runtime::{IO_TIMEOUT, percentiles};
 
 /// What the benchmarks' TCP streams use, whatever the machine's default. Most hosts have it.
 pub const CONGESTION_CONTROL: &str = "cubic";
@@ -51,6 +51,8 @@ const PORT: u16 = 7777;
 const ECHO_PORT: u16 = 7778;
 const PING_BYTES: usize = 64;
 const BLOCK_BYTES: usize = 64 * 1024;
+/// The largest payload that `datagrams` sends.
+const DATAGRAM_BYTES_MAX: u64 = 1400;
 
 /// Runs one of the programs in this process and prints its result.
 pub fn main(arguments: &[&str]) -> ExitCode {
@@ -89,24 +91,29 @@ fn run(arguments: &[&str]) -> Outcome<String> {
         }
         ["echo", address] => echo(address).map_err(|e| format!("echo: {e}")),
         [program @ ("pingpong" | "requests"), address, seconds] => {
-            let pause = Duration::from_millis((program == "requests").into());
+            let pause = if program == "requests" {
+                Duration::from_millis(1)
+            } else {
+                Duration::ZERO
+            };
             let time = Duration::from_secs(number(seconds)?);
             pingpong(address, time, pause).map_err(|e| format!("{program} with {address}: {e}"))
         }
         ["count", address] => {
-            datagrams::count(address, PATIENCE).map_err(|e| format!("count: {e}"))
+            datagrams::count(address, IO_TIMEOUT).map_err(|e| format!("count: {e}"))
         }
         ["datagrams", address, flows, bytes, per_second, millis] => {
             let load = datagrams::Load {
                 flows: u16::try_from(number(flows)?).map_err(|e| format!("{flows}: {e}"))?,
-                bytes: number(bytes)?.min(1400) as usize,
+                bytes: number(bytes)?.min(DATAGRAM_BYTES_MAX) as usize,
                 per_second: number(per_second)?,
                 time: Duration::from_millis(number(millis)?),
             };
             datagrams::send(address, load).map_err(|e| format!("datagrams to {address}: {e}"))
         }
         ["allocations", server, clients, count] => {
-            let (clients, count) = (number(clients)?.clamp(1, 256), number(count)?.max(1));
+            let clients = number(clients)?.clamp(1, 256);
+            let count = number(count)?.max(1);
             allocations::run(server, clients, count).map_err(|e| format!("{server}: {e}"))
         }
         ["attachments", server, prefix, count] => {
@@ -121,17 +128,15 @@ fn run(arguments: &[&str]) -> Outcome<String> {
         }
         ["spin"] => turns::spin().map_err(|e| format!("spin: {e}")),
         ["sink", address] => turns::sink(address).map_err(|e| format!("sink: {e}")),
-        ["pace", address, megabits] => turns::pace(address, number(megabits)?, PATIENCE)
+        ["pace", address, megabits] => turns::pace(address, number(megabits)?, IO_TIMEOUT)
             .map_err(|e| format!("pace to {address}: {e}")),
         ["pour", address] => {
-            turns::pour(address, PATIENCE).map_err(|e| format!("pour to {address}: {e}"))
+            turns::pour(address, IO_TIMEOUT).map_err(|e| format!("pour to {address}: {e}"))
         }
         ["stalls", millis] => Ok(stalls::run(Duration::from_millis(number(millis)?))),
         ["handshakes", to, kind, seconds] => {
-            let (kind, time) = (
-                handshakes::Kind::read(kind)?,
-                Duration::from_secs(number(seconds)?),
-            );
+            let kind = handshakes::Kind::read(kind)?;
+            let time = Duration::from_secs(number(seconds)?);
             handshakes::run(to, kind, time).map_err(|e| format!("handshakes to {to}: {e}"))
         }
         ["udp-echo"] => probe::echo().map_err(|e| format!("udp-echo: {e}")),
@@ -145,7 +150,8 @@ fn run(arguments: &[&str]) -> Outcome<String> {
 fn receive(address: &str) -> std::io::Result<String> {
     let listener = TcpListener::bind((address, PORT))?;
     let (mut stream, _) = listener.accept()?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+
     let mut checksum = Checksum::default();
     let mut total = 0;
     let mut block = vec![0; BLOCK_BYTES];
@@ -161,7 +167,8 @@ fn receive(address: &str) -> std::io::Result<String> {
 
 fn send(address: &str, megabytes: u64) -> std::io::Result<String> {
     let mut stream = TcpStream::connect((address, PORT))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    stream.set_write_timeout(Some(IO_TIMEOUT))?;
+
     let mut checksum = Checksum::default();
     let mut total = 0;
     for index in 0..megabytes {
@@ -177,7 +184,8 @@ fn echo(address: &str) -> std::io::Result<String> {
     let listener = TcpListener::bind((address, ECHO_PORT))?;
     let (mut stream, _) = listener.accept()?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+
     let mut ping = [0; PING_BYTES];
     let mut count = 0_u64;
     while stream.read_exact(&mut ping).is_ok() {
@@ -187,22 +195,27 @@ fn echo(address: &str) -> std::io::Result<String> {
     Ok(count.to_string())
 }
 
-/// Round trips with a pause after each; median, 99th percentile in microseconds, and their number.
+/// Measures round trips, with a pause after each. Returns the median and 99th percentile in microseconds, and the count.
 fn pingpong(address: &str, time: Duration, pause: Duration) -> std::io::Result<String> {
     let mut stream = TcpStream::connect((address, ECHO_PORT))?;
     stream.set_nodelay(true)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(IO_TIMEOUT))?;
+
     let mut ping = [7; PING_BYTES];
-    let mut trips = Vec::new();
-    let whole = Stopwatch::start();
-    while whole.elapsed() < time {
-        let trip = Stopwatch::start();
+    let mut latencies = Vec::new();
+    let watch = Stopwatch::start();
+    while watch.elapsed() < time {
+        let round_trip = Stopwatch::start();
         stream.write_all(&ping)?;
         stream.read_exact(&mut ping)?;
-        trips.push(trip.elapsed());
+        latencies.push(round_trip.elapsed());
         std::thread::sleep(pause);
     }
-    Ok(format!("{} {}", percentiles(&mut trips), trips.len()))
+    Ok(format!(
+        "{} {}",
+        percentiles(&mut latencies),
+        latencies.len()
+    ))
 }
 
 #[cfg(test)]

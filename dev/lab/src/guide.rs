@@ -4,13 +4,15 @@ use std::collections::VecDeque;
 
 use crate::host::Answer;
 
-/// Its blocks of `sh` that have not been run yet, each with the heading above it. All have to be when it is dropped.
+/// The `sh` blocks of a guide that have not been run yet, each with its heading. Dropping it with blocks left fails the test.
 pub struct Guide(VecDeque<(String, String)>);
 
 impl Guide {
-    /// Of its text.
+    /// Parses the Markdown text of a guide.
     pub fn new(text: &str) -> Self {
-        let (mut blocks, mut heading, mut lines) = (VecDeque::new(), "", text.lines());
+        let mut blocks = VecDeque::new();
+        let mut heading = "";
+        let mut lines = text.lines();
         while let Some(line) = lines.next() {
             if let Some(words) = line.strip_prefix("## ") {
                 heading = words;
@@ -31,13 +33,13 @@ impl Guide {
         self
     }
 
-    /// The next block under this heading.
+    /// Removes and returns the next block under this heading.
     pub fn take(&mut self, heading: &str) -> String {
-        let place = self.0.iter().position(|(above, _)| above == heading);
-        let block = place.and_then(|place| self.0.remove(place));
-        block
-            .unwrap_or_else(|| panic!("no more commands under {heading:?}"))
-            .1
+        let index = self.0.iter().position(|(above, _)| above == heading);
+        let Some((_, commands)) = index.and_then(|index| self.0.remove(index)) else {
+            panic!("no more commands under {heading:?}");
+        };
+        commands
     }
 }
 
@@ -64,7 +66,7 @@ pub struct Step<'a> {
 /// Returns the text under a heading of the second level.
 pub fn section<'a>(page: &'a str, heading: &str) -> &'a str {
     let mut sections = page.split("\n## ");
-    let found = sections.find_map(|it| it.strip_prefix(heading)?.strip_prefix('\n'));
+    let found = sections.find_map(|section| section.strip_prefix(heading)?.strip_prefix('\n'));
     found.unwrap_or_else(|| panic!("there is no heading {heading:?}"))
 }
 
@@ -80,7 +82,9 @@ pub fn blocks<'a>(page: &'a str, language: &str) -> Vec<&'a str> {
 pub fn steps(page: &str) -> Vec<Step<'_>> {
     let mut steps: Vec<Step<'_>> = Vec::new();
     for line in blocks(page, "console").into_iter().flat_map(str::lines) {
-        let prompt = line.strip_prefix("host").and_then(|it| it.split_once("# "));
+        let prompt = line
+            .strip_prefix("host")
+            .and_then(|rest| rest.split_once("# "));
         let prompt =
             prompt.and_then(|(number, command)| Some((number.parse::<usize>().ok()?, command)));
         match (prompt, steps.last_mut()) {
@@ -93,6 +97,7 @@ pub fn steps(page: &str) -> Vec<Step<'_>> {
             (None, None) => panic!("no command has printed {line}"),
         }
     }
+
     assert!(!steps.is_empty());
     steps
 }
@@ -105,16 +110,21 @@ pub fn on_terminal(script: &str) -> String {
 
 /// Checks that a command has succeeded and printed the `expected` text, in which `…` stands for any text and a space for any white space.
 pub fn check(command: &str, expected: &str, answer: &Answer) -> Result<(), String> {
-    let [expected, printed] =
-        [expected, &answer.out].map(|it| Vec::from_iter(it.split_whitespace()).join(" "));
+    let normalize = |text: &str| Vec::from_iter(text.split_whitespace()).join(" ");
+    let expected = normalize(expected);
+    let printed = normalize(&answer.out);
+
+    // Each piece must appear after the previous one.
     let mut pieces = expected.split('…').map(str::trim);
     let rest = pieces.try_fold(printed.as_str(), |rest, piece| {
         Some(rest.split_once(piece)?.1)
     });
-    let is_right = answer.code == 0 && rest.is_some();
-    is_right
-        .then_some(())
-        .ok_or_else(|| format!("{command}\nexpected {expected:?}\n{answer:?}"))
+
+    if answer.code == 0 && rest.is_some() {
+        Ok(())
+    } else {
+        Err(format!("{command}\nexpected {expected:?}\n{answer:?}"))
+    }
 }
 
 /// Stands for the reader who copies the line of `weft invite` from one terminal to another.
@@ -133,6 +143,7 @@ impl Clipboard {
                 cat $log; rm $log"#
                 .to_owned();
         }
+
         let pasted = self.0.borrow();
         let words = command.split(' ');
         let words = words.map(|word| {

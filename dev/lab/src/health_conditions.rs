@@ -1,10 +1,10 @@
-//! Waiting for a daemon to tell of a trouble (docs/troubleshooting.md), in all the places where it has to.
+//! Waits for a daemon to report a health condition (docs/troubleshooting.md) in its status, its log and its metrics.
 
 use crate::control::request;
 use crate::host::Host;
 use crate::polling::{wait_for, wait_until};
 
-/// Waits until the status begins with troubles of which one has this id, and sees that log and metrics have it too.
+/// Waits until the `Trouble:` lines at the top of the status include this id, and the log and the metrics report it too.
 /// Returns the status.
 pub fn wait_trouble(host: &Host, id: &str) -> String {
     let mark = format!("Trouble: [{id}] ");
@@ -18,6 +18,7 @@ pub fn wait_trouble(host: &Host, id: &str) -> String {
             Err(status)
         }
     });
+
     wait_until("log and metrics to have it", || {
         host.weft(&["log"]).ok().contains(&mark) && gauge(host, id).as_deref() == Some("1")
     });

@@ -22,7 +22,7 @@ pub struct Host {
     directory: PathBuf,
     program: RefCell<String>,
     password: RefCell<Option<String>>,
-    /// What else its daemons find in their environment.
+    /// Extra environment variables for its daemons.
     environment: RefCell<Vec<(String, String)>>,
     /// Whether its daemons use userspace WireGuard even if the kernel has its own.
     has_userspace_wireguard: bool,
@@ -30,7 +30,7 @@ pub struct Host {
     addresses: RefCell<Vec<String>>,
 }
 
-/// What a run of the command line gave.
+/// The result of running a command.
 #[derive(Debug)]
 pub struct Answer {
     /// Exit code.
@@ -42,7 +42,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// Of a program that has ended.
+    /// Converts the output of a finished program. The code is -1 if a signal ended it.
     pub fn new(output: &Output) -> Self {
         let code = output.status.code().unwrap_or(-1);
         Self {
@@ -129,9 +129,12 @@ impl Host {
     /// Gives an underlay interface its address and sets it up.
     pub(crate) fn configure(&self, interface: &str, address: &str) -> Outcome<()> {
         let mut add = vec!["addr", "add", address, "dev", interface];
-        add.extend(address.contains(':').then_some("nodad"));
+        if address.contains(':') {
+            add.push("nodad");
+        }
         self.namespace.try_ip(&add)?;
         self.namespace.try_ip(&["link", "set", interface, "up"])?;
+
         self.addresses.borrow_mut().push(address.to_owned());
         Ok(())
     }
@@ -153,12 +156,12 @@ impl Host {
         environment.push((name.to_owned(), value.to_owned()));
     }
 
-    /// Has it use another file than the one that was built.
+    /// Replaces the `weft` binary that this host runs.
     pub fn set_program(&self, path: &Path) {
         *self.program.borrow_mut() = path.display().to_string();
     }
 
-    /// The file of its `weft`.
+    /// The path of its `weft` binary.
     pub fn program(&self) -> PathBuf {
         PathBuf::from(&*self.program.borrow())
     }
@@ -166,7 +169,7 @@ impl Host {
     /// The command line, to be run on this host.
     pub fn command(&self) -> Command {
         let mut command = self.namespace.command(&*self.program.borrow());
-        self.dress(&mut command);
+        self.isolate_environment(&mut command);
         command
     }
 
@@ -180,20 +183,22 @@ impl Host {
     /// Runs lines of the shell on this host, with that environment and with `weft` in the path.
     pub fn shell(&self, script: &str) -> Answer {
         let mut command = self.namespace.entered("sh");
-        self.dress(&mut command);
+        self.isolate_environment(&mut command);
         let directory = PathBuf::from(&*self.program.borrow()).with_file_name("");
         command.env("PATH", format!("{}:{}", directory.display(), search_path()));
         command.envs(self.environment.borrow().iter().cloned());
         Answer::new(&run(command.args(["-ec", script])))
     }
 
-    fn dress(&self, command: &mut Command) {
+    /// Points a command at this host's directories, and removes inherited variables that would affect it.
+    fn isolate_environment(&self, command: &mut Command) {
         command
             .env("WEFT_STATE_DIR", self.path("state"))
             .env("WEFT_RUN_DIR", self.path("run"));
         if self.has_userspace_wireguard {
             command.env("WEFT_WIREGUARD", "userspace");
         }
+
         for name in [
             "WEAVE_PASSWORD",
             "WEFT_PASSWORD",
@@ -260,12 +265,12 @@ impl Host {
         self.wait_status("connections", |status| count_established(status) == count);
     }
 
-    /// Waits until `status <what>` satisfies `fact`, and returns it.
+    /// Waits until `status <what>` satisfies `condition`, and returns it.
     #[track_caller]
-    pub fn wait_status(&self, what: &str, fact: impl Fn(&str) -> bool) -> String {
+    pub fn wait_status(&self, what: &str, condition: impl Fn(&str) -> bool) -> String {
         let found = try_for(&format!("status {what} on {}", self.name), LONG, || {
             let status = self.status(what);
-            if fact(&status) {
+            if condition(&status) {
                 Ok(status)
             } else {
                 Err(status)
@@ -299,27 +304,31 @@ impl Host {
             .collect()
     }
 
-    /// The daemon itself. A program it is about to start looks like it for a moment, but is its child.
+    /// Returns the PID of the daemon. A child that it has just forked has the same command line, and is ignored.
     pub fn daemon_pid(&self) -> Option<i32> {
         self.pid_of("daemon")
     }
 
-    /// The process that runs this verb, and is no child of another that does.
+    /// Returns the process that runs this subcommand and is not the child of another that does.
     fn pid_of(&self, verb: &str) -> Option<i32> {
-        let runs_it = |line: &str| line.split_whitespace().nth(1) == Some(verb);
+        let runs_verb = |line: &str| line.split_whitespace().nth(1) == Some(verb);
         let processes = self.processes().into_iter();
-        let alike = processes.filter(|(_, line)| runs_it(line));
-        let alike: Vec<i32> = alike.map(|(pid, _)| pid).collect();
+        let candidates = processes.filter(|(_, line)| runs_verb(line));
+        let candidates: Vec<i32> = candidates.map(|(pid, _)| pid).collect();
+
         let parent = |pid: i32| -> Option<i32> {
             let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+
+            // The state and the parent's PID follow the command name, which is in parentheses.
             stat.rsplit(") ").next()?.split(' ').nth(1)?.parse().ok()
         };
-        // Who has no parent to be read has ended meanwhile.
-        let is_itself = |pid: &i32| parent(*pid).is_some_and(|parent| !alike.contains(&parent));
-        alike.iter().copied().filter(is_itself).max()
+        // A process whose parent cannot be read has exited meanwhile.
+        let is_topmost =
+            |pid: &i32| parent(*pid).is_some_and(|parent| !candidates.contains(&parent));
+        candidates.iter().copied().filter(is_topmost).max()
     }
 
-    /// Who starts the daemon again. A daemon it is about to start looks like it for a moment, but is its child.
+    /// Returns the PID of the supervisor, which restarts the daemon. A child that it has just forked is ignored.
     pub fn supervisor_pid(&self) -> Option<i32> {
         self.pid_of("supervise")
     }
@@ -331,10 +340,9 @@ impl Host {
             let answer = self.weft(&["status", what]);
             let _ = write!(story, "-- status {what}\n{}{}", answer.out, answer.err);
         }
-        for file in files(&self.directory)
-            .iter()
-            .filter(|f| f.extension().is_some_and(|e| e == "log"))
-        {
+
+        let is_log = |file: &&PathBuf| file.extension().is_some_and(|extension| extension == "log");
+        for file in files(&self.directory).iter().filter(is_log) {
             let log = std::fs::read(file)
                 .map(|bytes| text(&bytes))
                 .unwrap_or_default();
@@ -364,6 +372,7 @@ pub fn count_established(connections: &str) -> usize {
     connections.lines().filter(is_established).count()
 }
 
+/// Returns all files below a directory, recursively.
 fn files(directory: &Path) -> Vec<PathBuf> {
     let Ok(entries) = std::fs::read_dir(directory) else {
         return Vec::new();
@@ -401,8 +410,8 @@ impl Container {
 
     /// Runs `weft <verb> [addresses] --netns <this>`.
     pub fn weft(&self, verb: &str, addresses: &[&str]) -> Answer {
-        let place = ["--netns", self.namespace.name()];
-        self.host.weft(&[&[verb], addresses, &place].concat())
+        let netns_flags = ["--netns", self.namespace.name()];
+        self.host.weft(&[&[verb], addresses, &netns_flags].concat())
     }
 
     /// Attaches it; has to succeed. Returns what the command printed.

@@ -37,7 +37,8 @@ pub fn fill_with_busybox(root: &Path) -> Outcome<()> {
         .and_then(|()| fs::copy(&busybox, bin.join("busybox")))
         .and_then(|_| PROGRAMS.iter().try_for_each(link))
         .map_err(|error| format!("{}: {error}", bin.display()))?;
-    // The busybox that most machines have for their boot is not a static one.
+
+    // The busybox that most machines have for their initramfs is linked dynamically.
     add_libraries(&busybox, root)
 }
 
@@ -96,7 +97,7 @@ pub fn weft(directory: &Path, program: &Path, cni_plugins: &Path) -> Outcome<Pat
 
 /// Links `weave` to the image's `weft`, on the path and where Weave Net's image has it.
 pub fn add_weave_command(root: &Path, weft: &str) -> Outcome<()> {
-    for directory in ["usr/bin", "home/weave"].map(|it| root.join(it)) {
+    for directory in ["usr/bin", "home/weave"].map(|path| root.join(path)) {
         fs::create_dir_all(&directory)
             .and_then(|()| std::os::unix::fs::symlink(weft, directory.join("weave")))
             .map_err(|error| format!("{}: {error}", directory.display()))?;
@@ -125,6 +126,7 @@ pub fn add_firewall(root: &Path) -> Outcome<()> {
         "mkdir -p usr/sbin var run; ln -s ../run var/run; cp -RL --parents /usr/lib/*/xtables .";
     fs::create_dir_all(root).map_err(|error| format!("{}: {error}", root.display()))?;
     output(command("sh").args(["-ec", prepare]).current_dir(root))?;
+
     let iptables = ["iptables", "iptables-nft", "iptables-legacy"];
     let restorers = iptables.map(|name| format!("{name}-restore"));
     for name in restorers
@@ -137,6 +139,7 @@ pub fn add_firewall(root: &Path) -> Outcome<()> {
         output(command("cp").arg(&program).arg(root.join("usr/sbin")))?;
         add_libraries(&program, root)?;
     }
+
     // Some extensions of iptables need the mathematics library.
     let awk = find("awk").ok_or("awk is not installed")?;
     add_libraries(&awk, root)

@@ -66,6 +66,7 @@ impl Kernel {
         if let Some(directory) = self.find(architecture) {
             return Ok(directory);
         }
+
         let directory = self.directory(architecture);
         println!(
             "fetching Linux {} into {}",
@@ -74,6 +75,7 @@ impl Kernel {
         );
         let _ = fs::remove_dir_all(&directory);
         self.fetch(architecture, &directory)?;
+
         fs::write(directory.join(STAMP), PREPARE).map_err(|error| error.to_string())?;
         Ok(directory)
     }

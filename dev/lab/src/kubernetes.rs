@@ -70,9 +70,12 @@ impl Cluster {
         let [kubernetes, etcd, containerd] = bundles else {
             return Err("a cluster needs three bundles".to_owned());
         };
-        let programs =
-            |names: &[&str]| Vec::from_iter(names.iter().map(|it| kubernetes.join("bin").join(it)));
-        let (directory, address) = (control.directory(), control.address(0));
+        let programs = |names: &[&str]| {
+            Vec::from_iter(names.iter().map(|name| kubernetes.join("bin").join(name)))
+        };
+
+        let directory = control.directory();
+        let address = control.address(0);
         let services = stack.select("10.96.0.0/16", "fd96::/108");
         let pods = stack.select("10.32.0.0/12", "fd32::a20:0/108");
         let mut cluster = Self {
@@ -84,6 +87,7 @@ impl Cluster {
                 directory.join("pki")
             ),
         };
+
         cluster.control.link(&programs(&[
             "kubectl",
             "kube-apiserver",
@@ -92,6 +96,8 @@ impl Cluster {
         ]))?;
         cluster.control.link(&[etcd.join("usr/bin/etcd")])?;
         cluster.step(&cluster.control, "credentials; api_server")?;
+
+        // The images and the nodes are prepared while the API server starts.
         let archives = [
             image::busybox(directory)?,
             image::pause(directory)?,
@@ -107,6 +113,7 @@ impl Cluster {
         archives
             .iter()
             .try_for_each(|archive| cluster.import(archive))?;
+
         cluster.control.wait("kubectl get --raw /readyz")?;
         cluster.step(&cluster.control, "controllers")?;
         for (node, host) in cluster.nodes.iter().zip(hosts) {
@@ -118,6 +125,7 @@ impl Cluster {
                 ),
             )?;
         }
+
         let names = String::from_iter(hosts.iter().map(|host| format!(" node/{}", host.name())));
         cluster
             .control
@@ -145,6 +153,7 @@ impl Cluster {
         self.nodes
             .iter()
             .try_for_each(|node| self.step(node, &format!("start_proxy {mode}")))?;
+
         let has_rules = match (mode, self.stack) {
             ("iptables", Stack::Ipv6) => "ip6tables-save | grep fd96::1/",
             (_, Stack::Ipv6) => "nft list table ip6 kube-proxy | grep 'fd96::1 '",

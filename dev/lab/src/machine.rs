@@ -13,18 +13,18 @@ use crate::{Lab, require, say};
 
 const SCRIPT: &str = concat!(include_str!("cgroups.sh"), include_str!("machine.sh"));
 
-/// One that runs or is off.
+/// A machine, which is either running or powered off.
 pub struct Machine {
     directory: PathBuf,
-    /// Of its control groups.
+    /// The name of its control groups.
     name: String,
-    /// What waits for its first process.
+    /// The process that waits for the machine's first process.
     running: Option<Child>,
     _lab: Lab,
 }
 
 impl Machine {
-    /// With these packages of Debian, which are installed on it alone; `None` if the test is skipped.
+    /// Creates a machine with these Debian packages, which are installed only on it. Returns `None` if the test is skipped.
     pub fn new(packages: &[&str]) -> Option<Self> {
         let lab = Lab::plain()?;
         let machine = Self {
@@ -33,17 +33,18 @@ impl Machine {
             running: None,
             _lab: lab,
         };
+
         let made = Answer::new(&run(machine.step("make").args(packages)));
         // By now the attempt to mount has loaded the module, if there is one.
-        let known = fs::read_to_string("/proc/filesystems").expect("procfs is mounted");
-        if !require::kernel("overlayfs", known.contains("\toverlay\n")) {
+        let filesystems = fs::read_to_string("/proc/filesystems").expect("procfs is mounted");
+        if !require::kernel("overlayfs", filesystems.contains("\toverlay\n")) {
             return None;
         }
         made.ok();
         Some(machine)
     }
 
-    /// Where its directory `/root` is for us; commands run there.
+    /// Returns the outside path of its `/root`, in which commands run.
     pub fn home(&self) -> PathBuf {
         self.directory.join("home")
     }
@@ -55,17 +56,19 @@ impl Machine {
         let mut boot = self.step("boot");
         boot.stdout(log.try_clone().expect("a file")).stderr(log);
         self.running = Some(boot.spawn().expect("it starts"));
+
         wait_for("the end of the boot", || {
             self.first_process().ok_or("no process")?;
-            let said = self.try_run("systemctl is-system-running").out;
-            ["running", "degraded"]
-                .contains(&said.trim())
-                .then_some(())
-                .ok_or(said)
+            let state = self.try_run("systemctl is-system-running").out;
+            if ["running", "degraded"].contains(&state.trim()) {
+                Ok(())
+            } else {
+                Err(state)
+            }
         });
     }
 
-    /// Shuts it down in order.
+    /// Shuts it down cleanly.
     pub fn shut_down(&mut self) {
         self.try_run("systemctl poweroff");
         let mut child = self.running.take().expect("it runs");
@@ -74,7 +77,7 @@ impl Machine {
         });
     }
 
-    /// Pulls its plug.
+    /// Kills it without a shutdown, like a power failure.
     pub fn cut_power(&mut self) {
         signal(self.first_process().as_slice(), "KILL");
         if let Some(mut child) = self.running.take() {
@@ -82,23 +85,23 @@ impl Machine {
         }
     }
 
-    /// Runs lines of the shell on it.
+    /// Runs a shell script on it.
     pub fn try_run(&self, script: &str) -> Answer {
         let first = self.first_process().expect("it runs").to_string();
-        // Among its control groups, as somebody who has logged in.
+        // The script runs in the machine's control groups, like a login session.
         Answer::new(&run(self
             .step("enter")
             .args([&first, &format!("cd\n{script}")])))
     }
 
-    /// Those have to succeed; returns what they printed.
+    /// Runs a script that has to succeed, and returns what it printed.
     pub fn run(&self, script: &str) -> String {
         let answer = self.try_run(script);
         assert_eq!(answer.code, 0, "{script}\n{}{}", answer.out, answer.err);
         answer.out
     }
 
-    /// Runs them until they do.
+    /// Repeats the script until it succeeds.
     pub fn wait(&self, script: &str) -> String {
         wait_for(script, || {
             let answer = self.try_run(script);
@@ -137,8 +140,9 @@ impl Drop for Machine {
                 say(&self.try_run("journalctl -b -n 80 -o cat").out);
             }
         }
+
         if let Some(child) = &mut self.running {
-            // It takes the first process along.
+            // Killing it also ends the machine's first process.
             let _ = child.kill();
             let _ = child.wait();
         }

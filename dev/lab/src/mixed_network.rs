@@ -1,4 +1,4 @@
-//! Peers of both kinds in one network, and what must hold whatever they are.
+//! A network of Weave Net and Weft peers, and the checks that must hold for any mix of them.
 
 use std::rc::Rc;
 
@@ -13,15 +13,15 @@ use crate::{PASSWORD, host::Container};
 
 /// Bytes of the small transfers.
 const SMALL_BYTES: usize = 1_000_000;
-/// Ports of the shouting tests.
-const SHOUT_PORT: u16 = 7000;
+/// The UDP port of the broadcast and multicast tests.
+const GROUP_PORT: u16 = 7000;
 
-/// Which kind a peer is of.
+/// The implementation that a peer runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Kind {
-    /// The original router.
+    /// Weave Net's router.
     WeavePeer,
-    /// Ours.
+    /// Weft's daemon.
     Weft,
 }
 
@@ -34,22 +34,22 @@ pub enum Shape {
     Line,
 }
 
-/// What a mix is made of.
+/// The settings of a [`Mix`].
 #[derive(Clone, Copy)]
 pub struct Recipe<'a> {
-    /// One letter per peer: `O` original, `W` Weft.
+    /// One letter per peer: `O` for Weave Net, `W` for Weft.
     pub kinds: &'a str,
     /// How they are cabled.
     pub shape: Shape,
-    /// Whether the originals have a password.
+    /// Whether the Weave Net peers have a password.
     pub is_encrypted: bool,
-    /// Trusted subnets of originals and of Wefts.
+    /// The trusted subnets of the Weave Net peers, and those of the Weft peers.
     pub trusted: (Option<&'a str>, Option<&'a str>),
-    /// Highest protocol version our peers speak.
+    /// The highest protocol version that the Weft peers speak.
     pub weft_speaks: &'a str,
-    /// Password of our peers.
+    /// The password of the Weft peers.
     pub weft_password: Option<&'a str>,
-    /// Whether originals take part in names too.
+    /// Whether the Weave Net peers run their DNS server.
     pub has_names: bool,
 }
 
@@ -70,9 +70,9 @@ impl<'a> Recipe<'a> {
 
 /// One peer with its container.
 pub enum Peer {
-    /// An original, and a namespace plugged by hand.
+    /// A Weave Net router, and a namespace that is attached to its bridge manually.
     WeavePeer(WeavePeer, Namespace),
-    /// Ours.
+    /// A Weft host and its container.
     Weft(Rc<Host>, Container),
 }
 
@@ -80,7 +80,7 @@ impl Peer {
     /// Where it runs.
     pub fn host(&self) -> &Host {
         match self {
-            Self::WeavePeer(original, _) => original.host(),
+            Self::WeavePeer(router, _) => router.host(),
             Self::Weft(host, _) => host,
         }
     }
@@ -93,18 +93,18 @@ impl Peer {
         }
     }
 
-    /// What it says about its connections or peers.
+    /// Returns the output of `status <what>`.
     pub fn status(&self, what: &str) -> String {
         match self {
-            Self::WeavePeer(original, _) => original.status(what),
+            Self::WeavePeer(router, _) => router.status(what),
             Self::Weft(host, _) => host.status(what),
         }
     }
 
-    /// Ends its daemon the polite way.
+    /// Stops its daemon gracefully.
     pub fn stop(&self) {
         match self {
-            Self::WeavePeer(original, _) => original.stop(),
+            Self::WeavePeer(router, _) => router.stop(),
             Self::Weft(host, _) => drop(host.weft(&["stop"]).ok()),
         }
     }
@@ -123,7 +123,7 @@ pub struct Mix {
 }
 
 impl Mix {
-    /// Starts everything and waits for all connections; `None`, loudly, where that cannot be.
+    /// Starts all daemons, waits for their connections and attaches the containers. Returns `None` if the test is skipped.
     pub fn start(recipe: Recipe<'_>) -> Option<Self> {
         let mix = Self::launched(recipe)?;
         mix.wait_connected();
@@ -131,12 +131,13 @@ impl Mix {
         Some(mix)
     }
 
-    /// Starts all daemons; `None`, loudly, where that cannot be.
+    /// Starts all daemons. Returns `None` if the test is skipped.
     pub fn launched(recipe: Recipe<'_>) -> Option<Self> {
         let binary = find_weaver()?;
         let lab = Lab::plain()?;
         let password = recipe.is_encrypted.then(|| PASSWORD.to_owned());
         let hosts = hosts(&lab, recipe);
+
         let kinds = recipe.kinds.chars().map(|letter| match letter {
             'O' => Kind::WeavePeer,
             _ => Kind::Weft,
@@ -148,12 +149,13 @@ impl Mix {
             peers.push(match kind {
                 Kind::Weft => Peer::Weft(Rc::clone(host), container),
                 Kind::WeavePeer => {
-                    let (host, binary) = (Rc::clone(host), binary.clone());
-                    let original = WeavePeer::new(host, binary, number, password.clone());
-                    Peer::WeavePeer(original, container.namespace)
+                    let router =
+                        WeavePeer::new(Rc::clone(host), binary.clone(), number, password.clone());
+                    Peer::WeavePeer(router, container.namespace)
                 }
             });
         }
+
         let arguments = (0..peers.len())
             .map(|index| arguments(&peers, index, recipe))
             .collect();
@@ -165,7 +167,9 @@ impl Mix {
             weft_password: recipe.weft_password.map(str::to_owned),
             lab,
         };
-        (0..mix.peers.len()).for_each(|index| mix.launch(index));
+        for index in 0..mix.peers.len() {
+            mix.launch(index);
+        }
         Some(mix)
     }
 
@@ -173,18 +177,20 @@ impl Mix {
     pub fn launch(&self, index: usize) {
         let arguments: Vec<&str> = self.arguments[index].iter().map(String::as_str).collect();
         match &self.peers[index] {
-            Peer::WeavePeer(original, _) => original.launch(&arguments),
+            Peer::WeavePeer(router, _) => router.launch(&arguments),
             Peer::Weft(host, _) => {
                 let mut command = host.launcher();
                 command.env("WEFT_MAX_PROTOCOL_VERSION", &self.weft_speaks);
                 if let Some(password) = &self.weft_password {
                     command.env("WEAVE_PASSWORD", password);
                 }
+
                 let name = peer_name(index + 1);
                 command.args(["launch", "--nickname", host.name(), "--name", &name]);
                 command.args(["--min-protocol-version", self.weft_speaks.as_str().min("2")]);
                 // The Weave Net peers of a mix allocate no addresses, so they would never agree on a ring.
                 command.arg("--ipalloc-range=");
+
                 let output = run(command.args(arguments));
                 assert!(output.status.success(), "{output:?}{}", host.story());
             }
@@ -195,7 +201,7 @@ impl Mix {
         for (index, peer) in self.peers.iter().enumerate() {
             let address = format!("{}/24", address(index));
             match peer {
-                Peer::WeavePeer(original, namespace) => original.plug(namespace, &address),
+                Peer::WeavePeer(router, namespace) => router.plug(namespace, &address),
                 Peer::Weft(_, container) => drop(container.attach(&[&address])),
             }
         }
@@ -214,7 +220,8 @@ impl Mix {
         for (index, peer) in self.peers.iter().enumerate() {
             let name = peer.host().name();
             wait_for(&format!("all connections of {name}"), || {
-                let (connections, peers) = (peer.status("connections"), peer.status("peers"));
+                let connections = peer.status("connections");
+                let peers = peer.status("peers");
                 let established = connections
                     .lines()
                     .filter(|line| is_established(line))
@@ -223,6 +230,7 @@ impl Mix {
                     .lines()
                     .filter(|line| line.starts_with(|c| c != ' '))
                     .count();
+
                 if established == self.neighbours(index) && known == self.peers.len() {
                     return Ok(());
                 }
@@ -231,42 +239,51 @@ impl Mix {
         }
     }
 
-    /// The lines of `status connections` of one peer that are of a connection to another.
+    /// Returns the lines of `status connections` on peer `from` that describe its connection to peer `to`.
     pub fn connection(&self, from: usize, to: usize) -> String {
         let other = format!("({})", self.peers[to].host().name());
         let status = self.peers[from].status("connections");
         status
             .lines()
             .filter(|line| !line.contains(" peer="))
-            .filter(|line| line.split(" relay=").take(1).any(|of| of.contains(&other)))
+            .filter(|line| {
+                line.split(" relay=")
+                    .take(1)
+                    .any(|before_relay| before_relay.contains(&other))
+            })
             .collect::<Vec<_>>()
             .join("\n")
     }
 
-    /// Every container pings every other, moves data to it, and hears it shout once.
+    /// Asserts that ping, TCP, broadcast and multicast work between all containers.
     pub fn assert_all_reach_all(&self) {
         self.assert_all_ping();
         for (from, to) in self.pairs().into_iter().filter(|(from, to)| from < to) {
-            let (a, b) = (self.peers[from].container(), self.peers[to].container());
-            transfer(a, b, &address(to), SMALL_BYTES);
-            transfer(b, a, &address(from), SMALL_BYTES);
+            let first = self.peers[from].container();
+            let second = self.peers[to].container();
+            transfer(first, second, &address(to), SMALL_BYTES);
+            transfer(second, first, &address(from), SMALL_BYTES);
         }
         self.assert_all_hear_all();
     }
 
-    /// Small pings, and large ones that the network or the peers have to cut.
+    /// Asserts that all containers answer small pings, and large ones that have to be fragmented.
     pub fn assert_all_ping(&self) {
         for (from, to) in self.pairs() {
             wait_ping(self.peers[from].container(), &address(to));
         }
+
+        // All routes work now, so Weave Net has no more reason to log that one is missing.
         for peer in &self.peers {
-            if let Peer::WeavePeer(original, _) = peer {
-                original.settled();
+            if let Peer::WeavePeer(router, _) = peer {
+                router.settled();
             }
         }
+
         for (from, to) in self.pairs() {
             let namespace = self.peers[from].container();
             assert_pings(namespace, &address(to));
+
             let large = ["-s", "20000", "-M", "dont"];
             let pings = crate::traffic::ping(namespace, &address(to), 3, &large);
             assert_eq!(
@@ -280,36 +297,41 @@ impl Mix {
     }
 
     fn assert_all_hear_all(&self) {
-        (0..self.peers.len()).for_each(|from| self.assert_heard_by_all(from));
+        for from in 0..self.peers.len() {
+            self.assert_heard_by_all(from);
+        }
     }
 
-    /// What a container sends to everybody, and to a group, arrives once at each of the others.
+    /// Asserts that a container's broadcasts and multicasts arrive exactly once at each other container.
     pub fn assert_heard_by_all(&self, from: usize) {
-        let own = |index| address(index).parse().expect("an address");
+        let container_ip = |index| address(index).parse().expect("an address");
         for target in [[10, 32, 0, 255], [239, 1, 2, 3]].map(Into::into) {
             let others = (0..self.peers.len()).filter(|other| *other != from);
             let listen = |other: usize| {
                 let container = self.peers[other].container();
-                Listener::new(container, target, own(other), SHOUT_PORT)
+                Listener::new(container, target, container_ip(other), GROUP_PORT)
             };
             let listeners: Vec<Listener> = others.map(listen).collect();
+
             let container = self.peers[from].container();
-            assert_heard_once(container, own(from), target, SHOUT_PORT, &listeners);
+            assert_heard_once(
+                container,
+                container_ip(from),
+                target,
+                GROUP_PORT,
+                &listeners,
+            );
         }
     }
 
-    /// Nobody crashed, and no original says anything that another original would not make it say.
+    /// Asserts that no daemon has crashed, and that Weave Net has logged no error that its own peers would not cause.
     pub fn assert_no_complaints(&self, expected: &[&str]) {
         for peer in &self.peers {
             match peer {
-                Peer::WeavePeer(original, _) => {
-                    assert!(
-                        original.is_running(),
-                        "an original ended:\n{}",
-                        original.log()
-                    );
-                    let complaints = original.complaints(expected);
-                    assert!(complaints.is_empty(), "{complaints:#?}\n{}", original.log());
+                Peer::WeavePeer(router, _) => {
+                    assert!(router.is_running(), "an original ended:\n{}", router.log());
+                    let complaints = router.complaints(expected);
+                    assert!(complaints.is_empty(), "{complaints:#?}\n{}", router.log());
                 }
                 Peer::Weft(host, _) => {
                     let story = host.story();
@@ -329,12 +351,8 @@ impl Mix {
     fn story(&self) -> String {
         let stories = self.peers.iter().map(|peer| match peer {
             Peer::Weft(host, _) => host.story(),
-            Peer::WeavePeer(original, _) => {
-                format!(
-                    "\n==== original {}\n{}",
-                    original.host().name(),
-                    original.log()
-                )
+            Peer::WeavePeer(router, _) => {
+                format!("\n==== original {}\n{}", router.host().name(), router.log())
             }
         });
         stories.collect()
@@ -346,17 +364,18 @@ pub fn address(index: usize) -> String {
     format!("10.32.0.{}", index + 1)
 }
 
-/// Whether a line of `status connections` shows an established connection, in either's form.
+/// Whether a line of `status connections` shows an established connection, in Weave Net's format or in Weft's.
 fn is_established(line: &str) -> bool {
     line.split_whitespace().nth(2) == Some("established")
 }
 
-/// Hosts, named after what will run on them, and their cables.
+/// Creates the hosts, which are named after their implementation, and cables them.
 fn hosts(lab: &Lab, recipe: Recipe<'_>) -> Vec<Rc<Host>> {
     let named = |(index, letter): (usize, char)| {
         lab.host(&format!("{}{}", letter.to_ascii_lowercase(), index + 1))
     };
     let hosts: Vec<_> = recipe.kinds.chars().enumerate().map(named).collect();
+
     match recipe.shape {
         Shape::Flat => {
             let all: Vec<&Host> = hosts.iter().map(AsRef::as_ref).collect();
@@ -371,7 +390,7 @@ fn hosts(lab: &Lab, recipe: Recipe<'_>) -> Vec<Rc<Host>> {
     hosts
 }
 
-/// Flags and peers of one daemon.
+/// Returns the flags and peer addresses for one daemon.
 fn arguments(peers: &[Peer], index: usize, recipe: Recipe<'_>) -> Vec<String> {
     let mut arguments = Vec::new();
     let trusted = match peers[index] {
@@ -381,14 +400,16 @@ fn arguments(peers: &[Peer], index: usize, recipe: Recipe<'_>) -> Vec<String> {
     if let Some(subnets) = trusted {
         arguments.extend(["--trusted-subnets".to_owned(), subnets.to_owned()]);
     }
-    // Ours find a place that containers can ask at by themselves.
+
+    // Weft chooses the address of its DNS server by itself.
     if recipe.has_names && matches!(peers[index], Peer::WeavePeer(..)) {
         arguments.extend([DNS_LISTEN.to_owned(), "127.0.0.1:53".to_owned()]);
     }
+
     if let Some(before) = index.checked_sub(1) {
         arguments.push(match recipe.shape {
             Shape::Flat => peers[0].host().address(0),
-            // The last address of the one before is the one on the network shared with us.
+            // The previous host's last address is on the network that it shares with this one.
             Shape::Line => peers[before].host().address(usize::from(before > 0)),
         });
     }

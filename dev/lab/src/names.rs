@@ -1,4 +1,4 @@
-//! Names in the lab: who asks for them, and other resolvers.
+//! DNS in the lab: clients, and upstream resolvers.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,13 +9,13 @@ use crate::host::{Container, Host};
 use crate::namespace::{Namespace, run, text};
 use crate::polling::wait_for;
 
-/// Gives a host an address in the network, and returns where its containers ask for names.
+/// Gives a host an address in the network, and returns the address of its DNS server.
 pub fn expose(host: &Host) -> String {
     host.weft(&["expose"]).ok();
     server(host)
 }
 
-/// Where the containers of a host ask for names.
+/// Waits for the address of the DNS server that a host's containers use.
 pub fn server(host: &Host) -> String {
     wait_for("names to be answered where containers are", || {
         let answer = host.weft(&["dns-args"]);
@@ -30,13 +30,14 @@ pub fn name(container: &Container, name: &str) {
     container.weft("dns-add", &["-h", name]).ok();
 }
 
-/// What `dig` prints about a question, its lines in order.
+/// Returns what `dig` prints for a query. With `+short`, the lines are sorted.
 pub fn dig(from: &Namespace, server: &str, words: &[&str]) -> String {
     let server = format!("@{server}");
     let output = run(from
         .command("dig")
         .args([&server, "+tries=1", "+time=10"])
         .args(words));
+
     let mut lines: Vec<String> = text(&output.stdout).lines().map(str::to_owned).collect();
     if words.contains(&"+short") {
         lines.sort();
@@ -44,13 +45,13 @@ pub fn dig(from: &Namespace, server: &str, words: &[&str]) -> String {
     lines.join("\n")
 }
 
-/// The answers to a question, sorted.
+/// Returns the answer records of a query, sorted.
 pub fn short(from: &Namespace, server: &str, words: &[&str]) -> Vec<String> {
     let answer = dig(from, server, &[words, &["+short"]].concat());
     answer.lines().map(str::to_owned).collect()
 }
 
-/// Status and counts of an answer, as `NOERROR 1 0`: the answers, then what the authority adds.
+/// Returns the response code and the numbers of answer and authority records, such as `NOERROR 1 0`.
 pub fn status(from: &Namespace, server: &str, words: &[&str]) -> String {
     let answer = dig(from, server, words);
     let after = |mark: &str| {
@@ -64,7 +65,7 @@ pub fn status(from: &Namespace, server: &str, words: &[&str]) -> String {
     format!("{status} {answers} {authority}")
 }
 
-/// Waits until a question has these answers.
+/// Waits until a query has these answers.
 pub fn wait_answer(from: &Namespace, server: &str, words: &[&str], wanted: &[&str]) {
     wait_for(&format!("{wanted:?} as answer to {words:?}"), || {
         let answers = short(from, server, words);
@@ -76,28 +77,29 @@ pub fn wait_answer(from: &Namespace, server: &str, words: &[&str], wanted: &[&st
     });
 }
 
-/// A program inside a namespace, with a resolv.conf of its own and no other source of names.
-pub fn resolving(lab: &Lab, from: &Namespace, list: &str, program: &str) -> Command {
+/// Returns a command that runs inside a namespace, with this text as its `resolv.conf` and DNS as its only source of names.
+pub fn resolving(lab: &Lab, from: &Namespace, resolv_conf: &str, program: &str) -> Command {
     let directory = lab.directory();
     let file = |name: &str, text: &str| -> PathBuf {
         let path = directory.join(format!("{}-{name}", from.name()));
         fs::write(&path, text).expect("the lab's directory is writable");
         path
     };
+
     let script = "mount --bind \"$1\" /etc/resolv.conf && mount --bind \"$2\" /etc/nsswitch.conf \
                   && shift 2 && exec \"$@\"";
     let mut command = from.entered("unshare");
     command
         .args(["--mount", "sh", "-c", script, "sh"])
-        .arg(file("resolv.conf", list))
+        .arg(file("resolv.conf", resolv_conf))
         .arg(file("nsswitch.conf", "hosts: dns\n"))
         .arg(program);
     command
 }
 
 /// The addresses that the C library finds for a name, sorted and each once.
-pub fn getent(lab: &Lab, from: &Namespace, list: &str, name: &str) -> Vec<String> {
-    let output = run(resolving(lab, from, list, "getent").args(["ahosts", name]));
+pub fn getent(lab: &Lab, from: &Namespace, resolv_conf: &str, name: &str) -> Vec<String> {
+    let output = run(resolving(lab, from, resolv_conf, "getent").args(["ahosts", name]));
     let printed = text(&output.stdout);
     let addresses = printed.lines().filter_map(|line| line.split(' ').next());
     let mut addresses: Vec<String> = addresses.map(str::to_owned).collect();
@@ -106,17 +108,19 @@ pub fn getent(lab: &Lab, from: &Namespace, list: &str, name: &str) -> Vec<String
     addresses
 }
 
-/// Another resolver, which ends with this value.
+/// An upstream resolver (dnsmasq), which ends when this value is dropped.
 pub struct Resolver {
     process: Child,
     log: PathBuf,
 }
 
 impl Resolver {
-    /// Answers inside a namespace, at this address, what its options say.
-    pub fn start(lab: &Lab, at: &Namespace, address: &str, options: &[&str]) -> Self {
-        let log = lab.directory().join(format!("{}-{address}.log", at.name()));
-        let process = at
+    /// Starts a resolver at this address inside a namespace. `options` tell dnsmasq what to answer.
+    pub fn start(lab: &Lab, namespace: &Namespace, address: &str, options: &[&str]) -> Self {
+        let log = lab
+            .directory()
+            .join(format!("{}-{address}.log", namespace.name()));
+        let process = namespace
             .entered("dnsmasq")
             .args([
                 "--no-daemon",
@@ -135,8 +139,9 @@ impl Resolver {
             .spawn()
             .expect("dnsmasq starts");
         let resolver = Self { process, log };
+
         wait_for(&format!("the resolver at {address}"), || {
-            let answer = dig(at, address, &["+time=1", "probe.invalid"]);
+            let answer = dig(namespace, address, &["+time=1", "probe.invalid"]);
             if answer.contains("status: ") {
                 Ok(())
             } else {
@@ -146,7 +151,7 @@ impl Resolver {
         resolver
     }
 
-    /// What it was asked, and what it did.
+    /// Returns its query log.
     pub fn log(&self) -> String {
         fs::read_to_string(&self.log).unwrap_or_default()
     }
@@ -160,7 +165,7 @@ impl Drop for Resolver {
     }
 }
 
-/// Writes the list of other resolvers that a daemon is told to use.
+/// Writes a `resolv.conf` with the upstream resolvers for a daemon.
 pub fn write_list(path: &Path, servers: &[&str]) {
     let lines = servers
         .iter()

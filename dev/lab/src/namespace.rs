@@ -40,19 +40,19 @@ pub struct Namespace {
 }
 
 impl Namespace {
-    /// Makes it, with `lo` up; fails the test if it cannot be.
+    /// Creates a namespace with `lo` up, or fails the test.
     pub fn new(name: &str) -> Self {
         Self::try_new(name).expect("a network namespace can be made")
     }
 
-    /// Makes it, with `lo` up, or says why not.
+    /// Creates a namespace with `lo` up.
     pub(crate) fn try_new(name: &str) -> Result<Self, String> {
         netns::add(name)?;
         let name = name.to_owned();
         Ok(Self { name })
     }
 
-    /// That of a process, such as a container's, which ends with this value too.
+    /// Gives a name to the namespace of a process, such as a container's. The process is killed when this value is dropped.
     pub fn of_process(pid: &str) -> Self {
         let name = format!("{}-of", next_id());
         program::output(program::command("ip").args(["netns", "attach", &name, pid]))

@@ -5,13 +5,13 @@ use std::process::Command;
 
 use crate::program::{command, output, signal};
 
-/// Makes one, with `lo` up.
+/// Creates a namespace with `lo` up.
 pub fn add(name: &str) -> Result<(), String> {
     output(command("ip").args(["netns", "add", name]))?;
     ip(name, &["link", "set", "lo", "up"]).map(drop)
 }
 
-/// Runs `ip` on one and returns what it printed.
+/// Runs `ip` in a namespace and returns what it printed.
 pub fn ip(name: &str, arguments: &[&str]) -> Result<String, String> {
     output(command("ip").args(["-n", name]).args(arguments))
 }
@@ -30,19 +30,19 @@ pub fn entered(name: &str, program: impl AsRef<OsStr>) -> Command {
     entered
 }
 
-/// The file that stands for it.
+/// Returns the path of a namespace's file.
 pub fn path(name: &str) -> String {
     format!("/run/netns/{name}")
 }
 
-/// The processes that run in it, but for this one, which a thread may have taken there.
+/// Returns the processes in a namespace, except this one, of which a thread may have entered it.
 pub fn pids(name: &str) -> Vec<u32> {
     let listed = output(command("ip").args(["netns", "pids", name])).unwrap_or_default();
     let pids = listed.split_whitespace().filter_map(|pid| pid.parse().ok());
     pids.filter(|pid| *pid != std::process::id()).collect()
 }
 
-/// The names of all whose name begins with `prefix`.
+/// Returns the names of the namespaces that begin with `prefix`.
 pub fn list(prefix: &str) -> Vec<String> {
     let listed = output(command("ip").args(["netns", "list"])).unwrap_or_default();
     let names = listed.lines().filter_map(|line| line.split(' ').next());
@@ -50,10 +50,13 @@ pub fn list(prefix: &str) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-/// Ends what runs in any of them, then removes each that can be. The error is the first there was.
+/// Kills the processes in all these namespaces, then tries to remove each. Returns the first error.
 pub fn remove(names: &[impl AsRef<str>]) -> Result<(), String> {
     let names = || names.iter().map(AsRef::as_ref);
-    names().for_each(|name| signal(&pids(name), "KILL"));
+    for name in names() {
+        signal(&pids(name), "KILL");
+    }
+
     let mut outcome = Ok(());
     for name in names() {
         let removed = output(command("ip").args(["netns", "del", name]));

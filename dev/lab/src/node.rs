@@ -63,7 +63,8 @@ pub struct Node {
 impl Node {
     /// Starts the node of a host, with that host's `weft` in its search path.
     pub fn boot(host: &Host) -> Outcome<Self> {
-        let (name, directory) = (next_id(), host.directory().to_owned());
+        let name = next_id();
+        let directory = host.directory().to_owned();
         let console = directory.join("console.log");
         let spawned = fs::create_dir_all(&directory).and_then(|()| {
             let log = File::create(&console)?;
@@ -80,6 +81,8 @@ impl Node {
             directory,
             outer,
         };
+
+        // `false` means that the node has exited.
         let booted = try_for("the node's boot", LONG, || {
             let is_booted = |pid| Path::new(&format!("/proc/{pid}/root/run/booted")).exists();
             match node.outer.try_wait() {
@@ -94,6 +97,7 @@ impl Node {
                 text(&fs::read(console).unwrap_or_default())
             ));
         }
+
         node.link(&[host.program()])?;
         Ok(node)
     }
@@ -118,9 +122,11 @@ impl Node {
     /// Runs shell lines on the node, and returns what they printed.
     pub fn try_run(&self, script: &str) -> Outcome<String> {
         let Answer { code, out, err } = self.answer(script);
-        (code == 0)
-            .then(|| out.clone())
-            .ok_or_else(|| format!("{script}\nexit status {code}\n{out}{err}"))
+        if code == 0 {
+            Ok(out)
+        } else {
+            Err(format!("{script}\nexit status {code}\n{out}{err}"))
+        }
     }
 
     /// Like [`try_run`](Self::try_run), but fails the test unless they succeed.
@@ -137,7 +143,7 @@ impl Node {
         })
     }
 
-    /// Starts a program that stays, with its output in `NAME.log` in the host's directory.
+    /// Starts a program in the background, with its output in `NAME.log` in the host's directory.
     pub fn start(&self, name: &str, command_line: &str) -> Outcome<()> {
         let log = self.directory.join(name).with_extension("log");
         self.try_run(&format!(
@@ -163,11 +169,16 @@ impl Node {
 
     /// Launches the host's daemon on the node itself.
     pub fn launch(&self, host: &Host, arguments: &[&str]) -> Outcome<()> {
-        let (nickname, name, arguments) = (host.name(), host.peer_name(), arguments.join(" "));
+        let nickname = host.name();
+        let name = host.peer_name();
+        let arguments = arguments.join(" ");
         let mut launch = self.command(&format!(
             "weft launch --nickname {nickname} --name {name} {arguments}"
         ));
-        output(launch.envs(host.password().map(|it| ("WEAVE_PASSWORD", it)))).map(drop)
+        if let Some(password) = host.password() {
+            launch.env("WEAVE_PASSWORD", password);
+        }
+        output(&mut launch).map(drop)
     }
 
     /// Installs the reference plugins and containerd of a bundle, and starts it.
@@ -180,6 +191,7 @@ impl Node {
         self.try_run(&format!(
             "mkdir -p /opt/cni/bin /etc/cni/net.d; ln -sf {plugins:?}/* /opt/cni/bin/"
         ))?;
+
         self.write("/etc/containerd/config.toml", CONTAINERD)?;
         self.start_containerd()
     }

@@ -49,18 +49,18 @@ pub fn since_1970() -> Duration {
     now.unwrap_or_default()
 }
 
-/// Polls `fact` until it returns a value, for at most `limit`. `Err` is a message that includes its last error.
+/// Polls `condition` until it returns a value, for at most `limit`. `Err` is a message that includes its last error.
 pub fn try_for<T>(
     what: &str,
     limit: Duration,
-    mut fact: impl FnMut() -> Result<T, String>,
+    mut condition: impl FnMut() -> Result<T, String>,
 ) -> Result<T, String> {
     let watch = Stopwatch::start();
     loop {
-        match fact() {
+        match condition() {
             Ok(value) => return Ok(value),
-            Err(seen) if watch.elapsed() > limit => {
-                return Err(format!("waited {watch} in vain for {what}: {seen}"));
+            Err(last_error) if watch.elapsed() > limit => {
+                return Err(format!("waited {watch} in vain for {what}: {last_error}"));
             }
             // A result is noticed at most a fifth later than it came about.
             Err(_) => std::thread::sleep((watch.elapsed() / 5).clamp(PAUSE_MIN, PAUSE_MAX)),
@@ -69,20 +69,26 @@ pub fn try_for<T>(
 }
 
 /// Like [`try_for`] with a limit of [`LONG`], but fails the test on timeout.
-pub fn wait_for<T>(what: &str, fact: impl FnMut() -> Result<T, String>) -> T {
-    try_for(what, LONG, fact).unwrap_or_else(|error| panic!("{error}"))
+pub fn wait_for<T>(what: &str, condition: impl FnMut() -> Result<T, String>) -> T {
+    try_for(what, LONG, condition).unwrap_or_else(|error| panic!("{error}"))
 }
 
-/// Polls until `fact` is true.
-pub fn wait_until(what: &str, mut fact: impl FnMut() -> bool) {
-    wait_for(what, || if fact() { Ok(()) } else { Err(String::new()) });
+/// Polls until `condition` is true.
+pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
+    wait_for(what, || {
+        if condition() {
+            Ok(())
+        } else {
+            Err(String::new())
+        }
+    });
 }
 
-/// Asserts that `fact` stays true for `time`.
-pub fn holds_for(time: Duration, what: &str, mut fact: impl FnMut() -> bool) {
+/// Asserts that `condition` stays true for `time`.
+pub fn holds_for(time: Duration, what: &str, mut condition: impl FnMut() -> bool) {
     let watch = Stopwatch::start();
     while watch.elapsed() < time {
-        assert!(fact(), "{what} stopped being true");
+        assert!(condition(), "{what} stopped being true");
         std::thread::sleep(STEP);
     }
 }
@@ -96,6 +102,8 @@ pub fn during<T>(load: impl Fn() + Send, work: impl FnOnce() -> T) -> T {
                 load();
             }
         });
+
+        // Dropping the sender, also in a panic, ends the loop.
         let _working = working;
         work()
     })

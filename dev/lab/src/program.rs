@@ -32,37 +32,39 @@ pub fn libraries(program: &Path) -> Vec<PathBuf> {
     words.filter(|word| word.is_absolute()).collect()
 }
 
-/// A program that is looked for in the system directories too, and has nothing to read.
+/// Returns a command that is also looked up in the system directories, and has no standard input.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new(program);
     command.env("PATH", search_path()).stdin(Stdio::null());
     command
 }
 
-/// The same command, started by a program that changes how it runs.
+/// Wraps a command in a program that changes how it runs, such as `nice`.
 pub fn in_front_of(program: &str, options: &[&str], inner: &Command) -> Command {
-    let mut whole = Command::new(program);
-    whole.args(options);
-    whole.arg(inner.get_program()).args(inner.get_args());
+    let mut wrapper = Command::new(program);
+    wrapper.args(options);
+    wrapper.arg(inner.get_program()).args(inner.get_args());
     for (name, value) in inner.get_envs() {
         match value {
-            Some(value) => whole.env(name, value),
-            None => whole.env_remove(name),
+            Some(value) => wrapper.env(name, value),
+            None => wrapper.env_remove(name),
         };
     }
-    whole
+    wrapper
 }
 
-/// Runs a command to its end. Returns what it printed, or all it said if it failed.
+/// Runs a command to its end. Returns what it printed, or an error with both of its outputs.
 pub fn output(command: &mut Command) -> Result<String, String> {
     let output = command.output();
     let output = output.map_err(|error| format!("{}: {error}", words(command)))?;
     if output.status.success() {
         return Ok(text(&output.stdout));
     }
-    let said = format!("{}{}", text(&output.stdout), text(&output.stderr));
-    let (words, status) = (words(command), output.status);
-    Err(format!("{words} ended with {status}: {}", said.trim()))
+
+    let printed = format!("{}{}", text(&output.stdout), text(&output.stderr));
+    let words = words(command);
+    let status = output.status;
+    Err(format!("{words} ended with {status}: {}", printed.trim()))
 }
 
 /// This program, to be started or copied while this process lives. Cargo may replace its file at any time.
@@ -124,6 +126,7 @@ impl<T: Default + Send + 'static> Reporter<T> {
     pub fn start(command: &mut Command, update: fn(&mut T, &str)) -> Outcome<Self> {
         let mut process = Running::start(command)?;
         let output = process.0.stdout.take().expect("it is piped");
+
         let state = Arc::new(Mutex::new(T::default()));
         let shared = Arc::clone(&state);
         let reader = thread::spawn(move || {
@@ -131,6 +134,7 @@ impl<T: Default + Send + 'static> Reporter<T> {
                 update(&mut shared.lock().expect("no holder panics"), &line);
             }
         });
+
         Ok(Self {
             process,
             state,
@@ -162,7 +166,8 @@ pub fn signal(pids: &[u32], name: &str) {
     if pids.is_empty() {
         return;
     }
-    // The shell's own: the program of that name is not on every machine.
+
+    // Use the shell's builtin, because not every machine has a `kill` program.
     let mut kill = command("sh");
     kill.args(["-c", "kill -s \"$0\" \"$@\"", name]);
     let _ = kill.args(pids.iter().map(u32::to_string)).output();

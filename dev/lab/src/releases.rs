@@ -11,7 +11,7 @@ use crate::{Outcome, require};
 /// A release, and the commit that it was made from.
 pub struct Release {
     version: &'static str,
-    /// The name of its recordings too.
+    /// The commit's abbreviated hash, which also names the release's recordings.
     pub commit: &'static str,
     /// The environment variable that can name another binary in its place.
     variable: Option<&'static str>,
@@ -54,7 +54,7 @@ impl Release {
         let sources = binary.with_file_name("sources");
         self.extract(&sources)?;
 
-        // The tests need no speed of it, so it gets the profile that compiles fastest.
+        // The tests do not need a fast binary, so it gets the profile that compiles fastest.
         let mut build = cargo(&["build", "--locked", "--profile", "demo"]);
         build.current_dir(&sources).env("WEFT_COMMIT", self.commit);
         build.arg("--target-dir").arg(sources.join("target"));

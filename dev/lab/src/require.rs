@@ -155,6 +155,6 @@ fn skip(reason: &str) {
 
 /// Writes to standard error, even when the test program captures output.
 pub fn say(text: &str) {
-    // Nobody is left to tell when standard error is closed.
+    // If standard error is closed, there is nowhere to report the error.
     let _ = std::io::stderr().write_all(text.as_bytes());
 }

@@ -1,4 +1,4 @@
-//! Peers of both kinds that share out addresses, asked through the HTTP interface both have
+//! Weave Net and Weft peers that share an IPAM ring, driven through the HTTP API that both have
 //! (docs/protocol/ipam.md 11).
 
 use std::collections::BTreeMap;
@@ -15,7 +15,7 @@ use crate::weave::{WeavePeer, find_weaver};
 /// One peer of a ring.
 pub struct Member {
     host: Rc<Host>,
-    original: Option<WeavePeer>,
+    router: Option<WeavePeer>,
     arguments: Vec<String>,
 }
 
@@ -31,21 +31,21 @@ impl Member {
     /// Starts (again) its daemon.
     pub fn launch(&self) {
         let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
-        match &self.original {
-            Some(original) => original.launch(&arguments),
+        match &self.router {
+            Some(router) => router.launch(&arguments),
             None => self.host.launch(&arguments),
         }
     }
 
-    /// Ends its daemon the polite way.
+    /// Stops its daemon gracefully.
     pub fn stop(&self) {
-        match &self.original {
-            Some(original) => original.stop(),
+        match &self.router {
+            Some(router) => router.stop(),
             None => drop(self.host.weft(&["stop"]).ok()),
         }
     }
 
-    /// Ends everything on its host the hard way.
+    /// Kills every process on its host.
     pub fn kill(&self) {
         self.host.kill_everything();
     }
@@ -60,7 +60,7 @@ impl Member {
         self.host.peer_name()
     }
 
-    /// One request to its daemon.
+    /// Sends one HTTP request to its daemon.
     pub fn ask(&self, method: &str, path: &str) -> Result<Said, String> {
         self.host.namespace.within(|| request(method, path))
     }
@@ -68,21 +68,21 @@ impl Member {
     /// Asks for an address until there is one.
     pub fn allocate(&self, ident: &str) -> String {
         wait_for(&format!("an address on {}", self.host.name()), || {
-            let said = self.ask("POST", &format!("/ip/{ident}?wait=true"))?;
-            match said.status {
-                200 if said.body != "cancelled" => Ok(said.body),
-                _ => Err(format!("{said:?}\n{}", self.story())),
+            let response = self.ask("POST", &format!("/ip/{ident}?wait=true"))?;
+            match response.status {
+                200 if response.body != "cancelled" => Ok(response.body),
+                _ => Err(format!("{response:?}\n{}", self.story())),
             }
         })
     }
 
-    /// `status ipam`.
+    /// Returns the output of `status ipam`.
     pub fn shares(&self) -> String {
         let answer = self.ask("GET", "/status/ipam");
-        answer.map_or_else(|error| error, |said| said.body)
+        answer.map_or_else(|error| error, |response| response.body)
     }
 
-    /// How many addresses each peer owns, by name, as this one sees it.
+    /// How many addresses each peer owns, by name, as this peer sees it.
     pub fn owners(&self) -> BTreeMap<String, u64> {
         let shares = self.shares();
         let lines = shares.lines().filter_map(|line| {
@@ -93,10 +93,12 @@ impl Member {
         lines.collect()
     }
 
-    /// What it said, for the message of a failed test.
+    /// Returns the end of its log, for the message of a failed test.
     pub fn story(&self) -> String {
-        let log = self.original.as_ref().map(WeavePeer::log);
-        let log = log.unwrap_or_else(|| self.host.story());
+        let log = match &self.router {
+            Some(router) => router.log(),
+            None => self.host.story(),
+        };
         let lines: Vec<&str> = log.lines().collect();
         lines[lines.len().saturating_sub(60)..].join("\n")
     }
@@ -105,20 +107,22 @@ impl Member {
     pub fn assert_healthy(&self) {
         let story = self.story();
         assert!(!story.contains("panic"), "{story}");
-        if let Some(original) = &self.original {
-            assert!(original.is_running(), "an original ended:\n{story}");
+        if let Some(router) = &self.router {
+            assert!(router.is_running(), "an original ended:\n{story}");
         }
     }
 }
 
 impl Ring {
-    /// Hosts on one network with a daemon of the kind each letter says (`O` original, `W` Weft),
-    /// none started. Each knows the first. `None`, loudly, where that cannot be.
+    /// Creates one host for each letter (`O` for Weave Net, `W` for Weft) on one network, without starting the daemons.
+    /// Each is given the first as its peer. Returns `None` if the test is skipped.
     fn prepare(kinds: &str, range: &str, roles: &[&str]) -> Option<Self> {
-        let binary = match kinds.contains('O') {
-            true => Some(find_weaver()?),
-            false => None,
+        let binary = if kinds.contains('O') {
+            Some(find_weaver()?)
+        } else {
+            None
         };
+
         let lab = Lab::plain()?;
         let named = |(index, letter): (usize, char)| {
             lab.host(&format!("{}{}", letter.to_ascii_lowercase(), index + 1))
@@ -126,19 +130,24 @@ impl Ring {
         let hosts: Vec<_> = kinds.chars().enumerate().map(named).collect();
         let all: Vec<&Host> = hosts.iter().map(AsRef::as_ref).collect();
         lab.network("192.168.77", &all);
+
         let first = hosts[0].address(0);
-        let members = hosts.iter().zip(kinds.chars()).enumerate();
-        let members = members.map(|(index, (host, kind))| Member {
-            host: Rc::clone(host),
-            original: (kind == 'O').then(|| original(host, binary.as_ref(), index + 1)),
-            arguments: {
-                let mut words = vec!["--ipalloc-range".to_owned(), range.to_owned()];
-                words.extend(["--ipalloc-init".to_owned(), roles[index].to_owned()]);
-                words.extend((index > 0).then(|| first.clone()));
-                words
-            },
-        });
-        let members = members.collect();
+        let mut members = Vec::new();
+        for (index, (host, kind)) in hosts.iter().zip(kinds.chars()).enumerate() {
+            let router = (kind == 'O').then(|| new_router(host, binary.as_ref(), index + 1));
+
+            let mut arguments = vec!["--ipalloc-range".to_owned(), range.to_owned()];
+            arguments.extend(["--ipalloc-init".to_owned(), roles[index].to_owned()]);
+            if index > 0 {
+                arguments.push(first.clone());
+            }
+
+            members.push(Member {
+                host: Rc::clone(host),
+                router,
+                arguments,
+            });
+        }
         Some(Self { members, lab })
     }
 
@@ -155,12 +164,12 @@ impl Ring {
         for member in &self.members {
             let wanted = self.members.len() - 1;
             wait_for(&format!("connections of {}", member.host.name()), || {
-                let said = member.ask("GET", "/status/connections")?;
+                let response = member.ask("GET", "/status/connections")?;
                 let established = |line: &&str| line.contains(" established ");
-                if said.body.lines().filter(established).count() == wanted {
+                if response.body.lines().filter(established).count() == wanted {
                     Ok(())
                 } else {
-                    Err(format!("{}{}", said.body, member.story()))
+                    Err(format!("{}{}", response.body, member.story()))
                 }
             });
         }
@@ -188,31 +197,38 @@ impl Ring {
     }
 }
 
-/// Asks all members at once for many addresses, each by several clients.
+/// Runs `clients` concurrent clients on every member, each of which allocates `each` addresses. Returns all addresses.
 pub fn allocate_everywhere(members: &[Member], clients: usize, each: usize) -> Vec<String> {
-    let spaces: Vec<&Namespace> = members.iter().map(|m| &m.host.namespace).collect();
+    let namespaces: Vec<&Namespace> = members
+        .iter()
+        .map(|member| &member.host.namespace)
+        .collect();
     std::thread::scope(|scope| {
         let client = |member: usize, number: usize| {
-            let one = |index: usize| {
+            let allocate = |index: usize| {
                 let path = format!("/ip/c{member}-{number}-{index}?wait=true");
-                let said = request("POST", &path).expect("the daemon answers");
-                assert_eq!(said.status, 200, "{said:?}");
-                said.body
+                let response = request("POST", &path).expect("the daemon answers");
+                assert_eq!(response.status, 200, "{response:?}");
+                response.body
             };
-            (0..each).map(one).collect::<Vec<_>>()
+            (0..each).map(allocate).collect::<Vec<_>>()
         };
+
         let mut running = Vec::new();
-        for (member, space) in spaces.iter().enumerate() {
+        for (member, namespace) in namespaces.iter().enumerate() {
             for number in 0..clients {
-                running.push(scope.spawn(move || space.within(|| client(member, number))));
+                running.push(scope.spawn(move || namespace.within(|| client(member, number))));
             }
         }
-        let given = running.into_iter().map(|thread| thread.join());
-        given.flat_map(|given| given.expect("no panic")).collect()
+
+        let results = running.into_iter().map(|thread| thread.join());
+        results
+            .flat_map(|addresses| addresses.expect("no panic"))
+            .collect()
     })
 }
 
-fn original(host: &Rc<Host>, binary: Option<&PathBuf>, number: usize) -> WeavePeer {
+fn new_router(host: &Rc<Host>, binary: Option<&PathBuf>, number: usize) -> WeavePeer {
     let binary = binary.expect("looked for").clone();
     WeavePeer::new(Rc::clone(host), binary, number, None)
 }

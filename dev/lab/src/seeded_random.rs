@@ -34,7 +34,7 @@ impl Chance {
         self.next() % limit.max(1)
     }
 
-    /// A place in a list of that length.
+    /// A random index into a list of that length.
     pub fn index(&mut self, length: usize) -> usize {
         self.below(length as u64) as usize
     }
@@ -44,10 +44,10 @@ impl Chance {
         Duration::from_micros(self.below(limit.as_micros() as u64 + 1))
     }
 
-    /// Puts a list in another order.
+    /// Shuffles a list (Fisher-Yates).
     pub fn shuffle<T>(&mut self, list: &mut [T]) {
-        for place in (1..list.len()).rev() {
-            list.swap(place, self.index(place + 1));
+        for position in (1..list.len()).rev() {
+            list.swap(position, self.index(position + 1));
         }
     }
 }

@@ -1,22 +1,22 @@
-//! What answers in the lab beside daemons: threads of the test.
+//! Servers that run as threads of a test.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
-/// A thread that does the same again and again, and ends with this value.
+/// A thread that repeats one step until this value is dropped.
 pub struct Service {
     is_over: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Service {
-    /// Begins it. No `step` may wait for long.
+    /// Starts the thread. `step` must not block for long.
     pub fn start(mut step: impl FnMut() + Send + 'static) -> Self {
         let is_over = Arc::new(AtomicBool::new(false));
-        let over = Arc::clone(&is_over);
+        let should_stop = Arc::clone(&is_over);
         let thread = std::thread::spawn(move || {
-            while !over.load(Ordering::Relaxed) {
+            while !should_stop.load(Ordering::Relaxed) {
                 step();
             }
         });

@@ -116,7 +116,7 @@ pub const FOR_VM: &[Program] = &[
     program(KEYRING, "debian-archive-keyring"),
 ];
 
-/// What tries other kernels, in a machine that is emulated; that machine gets some of these too.
+/// What tests other kernels in an emulated machine. That machine gets some of these programs too.
 pub const FOR_KERNELS: &[Program] = &[
     program("ip", "iproute2"),
     program("nft", "nftables"),
@@ -191,16 +191,21 @@ pub const FOR_IMAGES: &[Program] = &[
 const SERVICE_POLICY: &str = "/usr/sbin/policy-rc.d";
 const NO_SERVICES: &str = "#!/bin/sh\n# Written by Weft's tests while they install packages. It is safe to remove.\nexit 101\n";
 
-/// Installs what is missing. What cannot be installed is said and returned.
+/// Installs what is missing, and returns the names of the programs that are still missing afterwards.
 pub fn ensure(programs: &[Program]) -> Vec<&'static str> {
-    let missing: Vec<&Program> = programs.iter().filter(|p| find(p.name).is_none()).collect();
+    let missing: Vec<&Program> = programs
+        .iter()
+        .filter(|program| find(program.name).is_none())
+        .collect();
     if missing.is_empty() {
         return Vec::new();
     }
-    let mut packages: Vec<&str> = missing.iter().map(|p| p.package).collect();
+
+    let mut packages: Vec<&str> = missing.iter().map(|program| program.package).collect();
     packages.sort_unstable();
     packages.dedup();
     let names = packages.join(" ");
+
     if !is_root() || find("apt-get").is_none() {
         println!("missing: {names}. Please install them; apt-get as root would do it for you.");
     } else {
@@ -209,7 +214,7 @@ pub fn ensure(programs: &[Program]) -> Vec<&'static str> {
     }
     missing
         .iter()
-        .map(|p| p.name)
+        .map(|program| program.name)
         .filter(|name| find(name).is_none())
         .collect()
 }
@@ -234,7 +239,7 @@ pub fn is_root() -> bool {
 
 /// Installs the packages together; if that fails, each alone, so that one that cannot be had does not stop the others.
 fn install(packages: &[&str]) {
-    // What others installed stays, even if that means that we do without.
+    // `--no-remove` keeps the installed packages, even if one of ours conflicts with them and cannot be installed.
     let install = [
         "install",
         "-q",
@@ -243,14 +248,21 @@ fn install(packages: &[&str]) {
         "--no-remove",
     ];
     // Ctrl-C was meant for the following steps too.
-    let is_interrupted = |status: Option<ExitStatus>| status.is_none_or(|s| s.signal().is_some());
+    let is_interrupted =
+        |status: Option<ExitStatus>| status.is_none_or(|status| status.signal().is_some());
+
     if is_interrupted(apt_get(&["update", "-q"], &[])) {
         return;
     }
+
     let together = apt_get(&install, packages);
-    if is_interrupted(together) || together.is_some_and(|s| s.success()) || packages.len() == 1 {
+    if is_interrupted(together)
+        || together.is_some_and(|status| status.success())
+        || packages.len() == 1
+    {
         return;
     }
+
     for package in packages {
         if is_interrupted(apt_get(&install, &[package])) {
             return;
@@ -271,8 +283,11 @@ fn apt_get(step: &[&str], packages: &[&str]) -> Option<ExitStatus> {
         .inspect_err(|error| println!("apt-get: {error}"))
         .ok()?;
     if output.status.code().is_some_and(|code| code != 0) {
-        let words = String::from_utf8_lossy(&output.stderr);
-        println!("apt-get {} ended with {}:\n{words}", step[0], output.status);
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        println!(
+            "apt-get {} ended with {}:\n{stderr}",
+            step[0], output.status
+        );
     }
     Some(output.status)
 }
@@ -283,11 +298,13 @@ fn without_services(work: impl FnOnce()) {
     let policy = Path::new(SERVICE_POLICY);
     // An installation that was interrupted has left ours behind.
     let is_left_over = fs::read_to_string(policy).is_ok_and(|text| text == NO_SERVICES);
-    let ours = (is_left_over || !policy.exists())
+    let is_policy_ours = (is_left_over || !policy.exists())
         && fs::write(policy, NO_SERVICES).is_ok()
         && fs::set_permissions(policy, fs::Permissions::from_mode(0o755)).is_ok();
+
     work();
-    if ours && let Err(error) = fs::remove_file(policy) {
+
+    if is_policy_ours && let Err(error) = fs::remove_file(policy) {
         println!("{SERVICE_POLICY}: {error}; please remove it");
     }
 }

@@ -44,6 +44,7 @@ impl Lab {
         }
         require::programs(&NEEDED);
         namespace::sweep_once();
+
         let name = namespace::next_id();
         // A test that was killed leaves its hosts' state behind, and this process may have its id.
         let is_left_over = crate::testbed::directory(&name).exists();
@@ -54,6 +55,7 @@ impl Lab {
                 .clear()
                 .expect("an earlier test's files can be removed");
         }
+
         let switch = testbed.switch("sw").expect(NAMESPACE_IS_MADE);
         let capture = password
             .is_some()
@@ -108,7 +110,7 @@ impl Lab {
         cables.unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Limits the size of packets on every cable laid so far.
+    /// Sets the MTU of every existing cable.
     pub fn limit_underlay(&self, mtu_bytes: usize) {
         let mtu = mtu_bytes.to_string();
         for host in self.hosts.borrow().iter() {
@@ -123,23 +125,24 @@ impl Lab {
         }
     }
 
-    /// Has every cable laid so far behave as between network cards: packets are cut before it, and merged behind it.
+    /// Makes every existing cable behave like a physical link: the sender segments packets (no GSO or TSO), and the
+    /// receiving host merges them (GRO).
     pub fn cut_and_merge(&self) {
-        let set = |space: &Namespace, link: &str, gro: &str| {
-            space.run(
+        let set_offloads = |namespace: &Namespace, link: &str, gro: &str| {
+            namespace.run(
                 "ethtool",
                 &["-K", link, "gso", "off", "tso", "off", "gro", gro],
             );
         };
+
         for host in self.hosts.borrow().iter() {
-            host.interfaces()
-                .iter()
-                .for_each(|link| set(&host.namespace, link, "on"));
+            for link in host.interfaces() {
+                set_offloads(&host.namespace, &link, "on");
+            }
         }
-        self.switch
-            .ports()
-            .iter()
-            .for_each(|port| set(&self.switch.namespace, port, "off"));
+        for port in self.switch.ports() {
+            set_offloads(&self.switch.namespace, &port, "off");
+        }
     }
 
     /// A container on `host`: an empty namespace.
@@ -174,6 +177,7 @@ impl Drop for Lab {
                 say(&host.story());
             }
         }
+
         let leaked = self.capture.take().map(Capture::marker_count);
         for host in self.hosts.borrow().iter() {
             host.kill_everything();
@@ -182,6 +186,7 @@ impl Drop for Lab {
             // A file in use by a dying process is no reason to fail a test that passed.
             let _ = std::fs::remove_dir_all(self.testbed.directory());
         }
+
         if let Some(count) = leaked
             && !failed
         {

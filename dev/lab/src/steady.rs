@@ -1,4 +1,4 @@
-//! Traffic that goes on while something is done to the hosts it passes: one TCP connection, and numbered datagrams.
+//! Background traffic that runs while a test disturbs the hosts on its path: one TCP connection and a flow of datagrams.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream, UdpSocket};
@@ -14,92 +14,91 @@ const STALL_MAX: Duration = Duration::from_secs(60);
 /// Longer than any queue on the way stays full.
 const SILENCE: Duration = Duration::from_millis(500);
 const DATAGRAM_BYTES: usize = 1200;
-/// Room for datagrams that wait for whoever counts them, bytes.
+/// The size of the receive buffer, in which datagrams wait to be counted.
 const RECEIVE_BYTES: usize = 64 << 20;
 
-/// How much.
+/// The rate of the traffic.
 #[derive(Debug, Clone, Copy)]
 pub struct Load {
-    /// Between two writes of 32 KiB to the stream.
+    /// The pause between two writes of 32 KiB to the stream.
     pub pause: Duration,
-    /// Datagrams of 1,200 bytes.
+    /// The number of 1,200-byte datagrams per second.
     pub per_second: u32,
 }
 
 impl Load {
-    /// What any machine carries, however busy.
+    /// A load that even a busy machine can carry.
     pub const LIGHT: Self = Self {
         pause: Duration::from_millis(50),
         per_second: 500,
     };
 }
 
-/// What became of it.
+/// The statistics of one run.
 #[derive(Debug, Clone, Copy)]
 pub struct Seen {
-    /// Of the stream, all of which arrived.
+    /// The bytes sent on the stream, all of which arrived.
     pub bytes: u64,
-    /// The longest time in which none did.
+    /// The longest time in which the stream delivered nothing.
     pub longest_pause: Duration,
-    /// Datagrams.
+    /// The number of datagrams sent.
     pub sent: u64,
-    /// Those of them that never came.
+    /// The number of datagrams that never arrived.
     pub lost: u64,
 }
 
-/// Says that the work is over, however it ends.
-struct Over<'f>(&'f AtomicBool);
+/// Sets the flag when dropped, so that the threads also end after a panic.
+struct StopGuard<'f>(&'f AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopGuard<'_> {
     fn drop(&mut self) {
         self.0.store(true, Relaxed);
     }
 }
 
-/// Has it flow from one namespace to an address in another for as long as the work takes. Panics if the stream breaks.
+/// Sends traffic from one namespace to an address in another while `work` runs. Panics if the stream breaks.
 pub fn during(
     from: &Namespace,
     (to, address): (&Namespace, &str),
     load: Load,
     work: impl FnOnce(),
 ) -> Seen {
-    let (listener, inlet) = to.within(|| {
+    let (listener, udp_receiver) = to.within(|| {
         (
             TcpListener::bind((address, 0)),
             UdpSocket::bind((address, 0)),
         )
     });
-    let (listener, inlet) = (
-        listener.expect("the address is there"),
-        inlet.expect("a port is free"),
-    );
-    rustix::net::sockopt::set_socket_recv_buffer_size_force(&inlet, RECEIVE_BYTES)
+    let listener = listener.expect("the address is there");
+    let udp_receiver = udp_receiver.expect("a port is free");
+    rustix::net::sockopt::set_socket_recv_buffer_size_force(&udp_receiver, RECEIVE_BYTES)
         .expect("we are root");
-    let [stream_at, inlet_at] =
-        [listener.local_addr(), inlet.local_addr()].map(|at| at.expect("it is bound"));
-    let any = if inlet_at.is_ipv6() {
+    let tcp_target = listener.local_addr().expect("it is bound");
+    let udp_target = udp_receiver.local_addr().expect("it is bound");
+
+    let any = if udp_target.is_ipv6() {
         "[::]:0"
     } else {
         "0.0.0.0:0"
     };
-    let (near, outlet) = from.within(|| (TcpStream::connect(stream_at), UdpSocket::bind(any)));
-    let (near, outlet) = (
-        near.expect("the stream begins"),
-        outlet.expect("a port is free"),
-    );
-    outlet.connect(inlet_at).expect("there is a route");
-    let (far, is_over) = (
-        listener.accept().expect("it has connected").0,
-        &AtomicBool::new(false),
-    );
+    let (client, udp_sender) =
+        from.within(|| (TcpStream::connect(tcp_target), UdpSocket::bind(any)));
+    let client = client.expect("the stream begins");
+    let udp_sender = udp_sender.expect("a port is free");
+    udp_sender.connect(udp_target).expect("there is a route");
+    let (server, _) = listener.accept().expect("it has connected");
+
+    let is_over = &AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let written = scope.spawn(move || write(near, load.pause, is_over));
-        let read = scope.spawn(move || read(far));
-        let sent = scope.spawn(|| send(&outlet, load.per_second, is_over));
-        let received = scope.spawn(|| receive(&inlet, is_over));
-        let over = Over(is_over);
+        let written = scope.spawn(move || write(client, load.pause, is_over));
+        let read = scope.spawn(move || read(server));
+        let sent = scope.spawn(|| send(&udp_sender, load.per_second, is_over));
+        let received = scope.spawn(|| receive(&udp_receiver, is_over));
+
+        let stop_guard = StopGuard(is_over);
         work();
-        drop(over);
+        drop(stop_guard);
+
         let (bytes, longest_pause) = read.join().expect("the stream lasts");
         let [written, sent, received] =
             [written, sent, received].map(|thread| thread.join().expect("it lasts"));
@@ -120,7 +119,9 @@ fn marked(bytes: usize) -> Vec<u8> {
 
 fn write(mut stream: TcpStream, pause: Duration, is_over: &AtomicBool) -> u64 {
     stream.set_write_timeout(Some(STALL_MAX)).expect("a socket");
-    let (block, mut bytes) = (marked(32 << 10), 0);
+
+    let block = marked(32 << 10);
+    let mut bytes = 0;
     while !is_over.load(Relaxed) {
         stream
             .write_all(&block)
@@ -133,25 +134,33 @@ fn write(mut stream: TcpStream, pause: Duration, is_over: &AtomicBool) -> u64 {
 
 fn read(mut stream: TcpStream) -> (u64, Duration) {
     stream.set_read_timeout(Some(STALL_MAX)).expect("a socket");
-    let (mut block, mut bytes, mut longest) = (vec![0; 256 << 10], 0, Duration::ZERO);
+
+    let mut block = vec![0; 256 << 10];
+    let mut bytes = 0;
+    let mut longest_pause = Duration::ZERO;
     loop {
         let watch = Stopwatch::start();
-        match stream
+        let length = stream
             .read(&mut block)
-            .expect("the stream is neither reset nor stuck")
-        {
-            0 => return (bytes, longest),
-            more => (bytes, longest) = (bytes + more as u64, longest.max(watch.elapsed())),
+            .expect("the stream is neither reset nor stuck");
+        if length == 0 {
+            return (bytes, longest_pause);
         }
+        bytes += length as u64;
+        longest_pause = longest_pause.max(watch.elapsed());
     }
 }
 
 fn send(socket: &UdpSocket, per_second: u32, is_over: &AtomicBool) -> u64 {
-    let (datagram, watch, mut sent) = (marked(DATAGRAM_BYTES), Stopwatch::start(), 0);
+    let datagram = marked(DATAGRAM_BYTES);
+    let watch = Stopwatch::start();
+    let mut sent = 0;
     while !is_over.load(Relaxed) {
         let due = (watch.elapsed() * per_second).as_secs();
-        // One that does not leave is lost too.
-        (sent..due).for_each(|_| drop(socket.send(&datagram)));
+        for _ in sent..due {
+            // A datagram that cannot be sent counts as lost.
+            let _ = socket.send(&datagram);
+        }
         sent = due;
         std::thread::sleep(Duration::from_micros(500));
     }

@@ -70,7 +70,8 @@ impl Testbed {
 
     /// Creates a host without cables. The number determines its peer name.
     pub fn host(&self, name: &str, number: usize) -> Outcome<Host> {
-        let (namespace, directory) = (self.namespace(name)?, self.directory.join(name));
+        let namespace = self.namespace(name)?;
+        let directory = self.directory.join(name);
         Ok(Host::new((name, number), namespace, directory, &self.weft))
     }
 
@@ -85,9 +86,10 @@ impl Testbed {
 
 /// Joins two hosts directly. Each gets its next free interface (`eth0`, `eth1`, …) and an address with prefix length.
 pub fn cable(left: (&Host, &str), right: (&Host, &str)) -> Outcome<()> {
-    let interface = left.0.next_interface();
-    plug((&left.0.namespace, &interface), right)?;
-    left.0.configure(&interface, left.1)
+    let (left_host, left_address) = left;
+    let interface = left_host.next_interface();
+    plug((&left_host.namespace, &interface), right)?;
+    left_host.configure(&interface, left_address)
 }
 
 /// Creates a veth pair from an interface of a namespace to a host, and configures the host's end.
@@ -109,9 +111,11 @@ impl Switch {
     /// Joins hosts to a new network; the first gets `PREFIX.1`, and so on. Returns their cables.
     pub fn network(&self, prefix: &str, hosts: &[&Host]) -> Outcome<Vec<Cable<'_>>> {
         let number = self.networks.replace(self.networks.get() + 1);
-        let (switch, bridge) = (&self.namespace, format!("net{number}"));
+        let switch = &self.namespace;
+        let bridge = format!("net{number}");
         switch.try_ip(&["link", "add", &bridge, "type", "bridge"])?;
         switch.try_ip(&["link", "set", &bridge, "up"])?;
+
         let mut cables = Vec::new();
         for (index, host) in hosts.iter().enumerate() {
             let port = format!("p{number}-{}", index + 1);
@@ -170,16 +174,19 @@ pub fn lock(name: &str) -> std::io::Result<UnixListener> {
     UnixListener::bind_addr(&SocketAddr::from_abstract_name(name)?)
 }
 
-/// Makes a directory where anybody can make one. What is there already is refused, unless it is a directory that only
-/// root can write: root runs, unmounts and kills by what it finds in there.
+/// Creates a directory in a world-writable place. An existing entry is refused unless it is a directory that only root
+/// can write, because its contents decide what root runs, unmounts and kills.
 pub fn claim(directory: &Path) -> Outcome<()> {
+    const GROUP_OR_OTHERS_WRITE: u32 = 0o022;
+
     let explain = |error| format!("{}: {error}", directory.display());
     match fs::DirBuilder::new().mode(0o755).create(directory) {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => {}
         made => return made.map_err(explain),
     }
+
     let found = directory.symlink_metadata().map_err(explain)?;
-    if found.is_dir() && found.uid() == 0 && found.mode() & 0o022 == 0 {
+    if found.is_dir() && found.uid() == 0 && found.mode() & GROUP_OR_OTHERS_WRITE == 0 {
         return Ok(());
     }
     Err(format!(

@@ -20,11 +20,11 @@ const SETTLE: Duration = Duration::from_millis(700);
 pub struct Pings {
     /// What `ping` printed.
     pub text: String,
-    /// Answers.
+    /// The number of replies.
     pub received: usize,
 }
 
-/// Sends `count` pings of `size_bytes` payload, extra options before the address.
+/// Sends `count` pings, with extra options for `ping`.
 pub fn ping(from: &Namespace, to: &str, count: usize, options: &[&str]) -> Pings {
     let pattern: String = MARKER.iter().map(|byte| format!("{byte:02x}")).collect();
     let output = run(from
@@ -42,6 +42,7 @@ pub fn ping(from: &Namespace, to: &str, count: usize, options: &[&str]) -> Pings
         ])
         .args(options)
         .arg(to));
+
     let text = format!("{}{}", text(&output.stdout), text(&output.stderr));
     let received = text
         .split(", ")
@@ -63,7 +64,7 @@ pub fn wait_ping(from: &Namespace, to: &str) {
     });
 }
 
-/// Ten pings, all answered.
+/// Asserts that ten pings are all answered.
 pub fn assert_pings(from: &Namespace, to: &str) {
     let pings = ping(from, to, 10, &[]);
     assert_eq!(
@@ -75,7 +76,7 @@ pub fn assert_pings(from: &Namespace, to: &str) {
     );
 }
 
-/// Three pings, none answered.
+/// Asserts that none of three pings is answered.
 pub fn assert_no_pings(from: &Namespace, to: &str) {
     let pings = ping(from, to, 3, &["-W", "1"]);
     assert_eq!(pings.received, 0, "{} to {to}: {}", from.name(), pings.text);
@@ -89,7 +90,8 @@ pub fn transfer(from: &Namespace, to: &Namespace, address: &str, size_bytes: usi
             .write_all(&sent)
             .expect("the stream takes everything");
     };
-    let ((), received) = connected((from, to), address, write, |stream| {
+
+    let ((), received) = over_tcp((from, to), address, write, |stream| {
         read_all(stream, size_bytes)
     });
     assert_same(&received, &sent);
@@ -98,8 +100,8 @@ pub fn transfer(from: &Namespace, to: &Namespace, address: &str, size_bytes: usi
 /// Bytes of a block of a stream.
 const BLOCK_BYTES: usize = 1 << 20;
 
-/// Moves so many blocks of 1 MiB by TCP without keeping them, and compares the checksums of both
-/// ends. For volumes that memory has no room for.
+/// Sends `blocks` blocks of 1 MiB by TCP and compares the checksums of both ends. It keeps no data, so the volume may
+/// exceed the memory.
 pub fn stream(from: &Namespace, to: &Namespace, address: &str, blocks: usize) {
     let send = |stream: &mut TcpStream| {
         let mut block = payload(BLOCK_BYTES);
@@ -113,6 +115,7 @@ pub fn stream(from: &Namespace, to: &Namespace, address: &str, blocks: usize) {
         }
         sum.finish()
     };
+
     let receive = |stream: &mut TcpStream| {
         let mut block = vec![0; BLOCK_BYTES];
         let mut sum = Checksum::default();
@@ -122,16 +125,18 @@ pub fn stream(from: &Namespace, to: &Namespace, address: &str, blocks: usize) {
             }
             sum.add(&block);
         }
+
         let rest = stream.read(&mut block).expect("the stream ends well");
         assert_eq!(rest, 0, "bytes too many");
         sum.finish()
     };
-    let (sent, received) = connected((from, to), address, send, receive);
+
+    let (sent, received) = over_tcp((from, to), address, send, receive);
     assert_eq!(received, sent, "checksum of {blocks} blocks received");
 }
 
-/// Connects two containers by TCP, lets each do its part, and returns what came of both.
-fn connected<S: Send, R: Send>(
+/// Connects two containers by TCP, runs `send` and `receive` on the two ends, and returns both results.
+fn over_tcp<S: Send, R: Send>(
     (from, to): (&Namespace, &Namespace),
     address: &str,
     send: impl FnOnce(&mut TcpStream) -> S + Send,
@@ -140,6 +145,7 @@ fn connected<S: Send, R: Send>(
     let address: IpAddr = address.parse().expect("an address");
     let listener = to.within(|| TcpListener::bind((address, 0)).expect("the address is there"));
     let target = SocketAddr::new(address, listener.local_addr().expect("bound").port());
+
     std::thread::scope(|scope| {
         let receiver = scope.spawn(|| {
             let mut stream = accept(&listener);
@@ -158,7 +164,7 @@ fn connected<S: Send, R: Send>(
     })
 }
 
-/// Everything that comes until the other end is done.
+/// Reads until the other end closes the stream.
 fn read_all(stream: &mut TcpStream, size_bytes: usize) -> Vec<u8> {
     let mut received = Vec::with_capacity(size_bytes);
     stream
@@ -167,7 +173,7 @@ fn read_all(stream: &mut TcpStream, size_bytes: usize) -> Vec<u8> {
     received
 }
 
-/// Nothing is missing and nothing altered.
+/// Asserts that no byte is missing or altered.
 fn assert_same(received: &[u8], sent: &[u8]) {
     assert_eq!(received.len(), sent.len(), "bytes received");
     assert_eq!(
@@ -177,7 +183,7 @@ fn assert_same(received: &[u8], sent: &[u8]) {
     );
 }
 
-/// Accepts one connection, and gives up at some time where `accept` would wait for ever.
+/// Accepts one connection, with a timeout.
 fn accept(listener: &TcpListener) -> TcpStream {
     listener
         .set_nonblocking(true)
@@ -201,15 +207,16 @@ pub struct Listener {
 }
 
 impl Listener {
-    /// Listens inside `namespace`, joining `group` on the interface with `own` (of IPv6, on `ethwe`) if it is multicast.
+    /// Listens inside `namespace`. A multicast `group` is joined on the interface with the address `own`, or for IPv6 on `ethwe`.
     pub fn new(namespace: &Namespace, group: IpAddr, own: Ipv4Addr, port: u16) -> Self {
-        let index = scope(namespace, group);
+        let index = scope_id(namespace, group);
         let socket = namespace.within(|| {
             let any: IpAddr = match group {
                 IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
                 IpAddr::V6(_) => Ipv6Addr::UNSPECIFIED.into(),
             };
             let socket = UdpSocket::bind((any, port)).expect("the port is free");
+
             let joined = match group {
                 IpAddr::V4(group) if group.is_multicast() => socket.join_multicast_v4(&group, &own),
                 IpAddr::V4(_) => Ok(()),
@@ -227,27 +234,24 @@ impl Listener {
         self.copies(1) == [0]
     }
 
-    /// Copies of each numbered datagram, counted until nothing comes for a while.
+    /// Counts the copies of each numbered datagram, until none has arrived for [`SETTLE`].
     fn copies(&self, count: usize) -> Vec<usize> {
         let mut copies = vec![0; count];
         let mut bytes = [0; 64];
         while let Ok((length, _)) = self.socket.recv_from(&mut bytes) {
-            let number = bytes[..length]
-                .strip_prefix(MARKER.as_slice())
-                .map(<[u8]>::first);
-            if let Some(copy) = number
-                .flatten()
-                .and_then(|n| copies.get_mut(usize::from(*n)))
+            if let Some(body) = bytes[..length].strip_prefix(MARKER.as_slice())
+                && let Some(&number) = body.first()
+                && let Some(arrivals) = copies.get_mut(usize::from(number))
             {
-                *copy += 1;
+                *arrivals += 1;
             }
         }
         copies
     }
 }
 
-/// The interface that a group of IPv6 is joined on.
-fn scope(namespace: &Namespace, group: IpAddr) -> u32 {
+/// Returns the index of the interface on which an IPv6 group is joined, or 0 for IPv4.
+fn scope_id(namespace: &Namespace, group: IpAddr) -> u32 {
     if group.is_ipv6() {
         namespace.index("ethwe")
     } else {
@@ -255,12 +259,12 @@ fn scope(namespace: &Namespace, group: IpAddr) -> u32 {
     }
 }
 
-/// Payload of a shout, bytes: about as long as a container's interface takes, and with "don't fragment", as Linux sends.
-const SHOUT_BYTES: usize = 1320;
+/// The payload size of a broadcast or multicast. It nearly fills a container's MTU, and Linux sends it with "don't fragment".
+const GROUP_DATAGRAM_BYTES: usize = 1320;
 
 /// Sends numbered datagrams to `target` from the address `own` (by IPv6, that of `ethwe`) inside `namespace`.
-fn shout(namespace: &Namespace, own: Ipv4Addr, target: IpAddr, port: u16, count: u8) {
-    let index = scope(namespace, target);
+fn send_to_group(namespace: &Namespace, own: Ipv4Addr, target: IpAddr, port: u16, count: u8) {
+    let index = scope_id(namespace, target);
     namespace.within(|| {
         let (own, target): (IpAddr, SocketAddr) = match target {
             IpAddr::V4(_) => (own.into(), SocketAddr::new(target, port)),
@@ -269,6 +273,7 @@ fn shout(namespace: &Namespace, own: Ipv4Addr, target: IpAddr, port: u16, count:
                 (Ipv6Addr::UNSPECIFIED.into(), target.into())
             }
         };
+
         let socket = UdpSocket::bind((own, 0)).expect("the address is there");
         let prepared = if target.is_ipv4() {
             let broadcast = socket.set_broadcast(true);
@@ -277,17 +282,18 @@ fn shout(namespace: &Namespace, own: Ipv4Addr, target: IpAddr, port: u16, count:
             socket.set_multicast_loop_v6(false)
         };
         prepared.expect("options of every socket");
+
         for number in 0..count {
             let mut datagram = [MARKER.as_slice(), &[number]].concat();
-            datagram.resize(SHOUT_BYTES, 0);
+            datagram.resize(GROUP_DATAGRAM_BYTES, 0);
             socket.send_to(&datagram, target).expect("there is a route");
             std::thread::sleep(Duration::from_millis(5));
         }
     });
 }
 
-/// Shouts from one container until all listeners hear it, then shouts twenty times and asserts that
-/// every listener got exactly one copy of each.
+/// Sends to a broadcast or multicast address until all listeners receive it. Then sends twenty datagrams, and asserts that
+/// every listener gets exactly one copy of each.
 pub fn assert_heard_once(
     from: &Namespace,
     own: Ipv4Addr,
@@ -296,15 +302,19 @@ pub fn assert_heard_once(
     listeners: &[Listener],
 ) {
     wait_for(&format!("a shout to {target} to be heard by all"), || {
-        shout(from, own, target, port, 1);
-        let heard: Vec<Vec<usize>> = listeners.iter().map(|l| l.copies(1)).collect();
+        send_to_group(from, own, target, port, 1);
+        let heard: Vec<Vec<usize>> = listeners
+            .iter()
+            .map(|listener| listener.copies(1))
+            .collect();
         if heard.iter().all(|copies| copies[0] > 0) {
             Ok(())
         } else {
             Err(format!("{heard:?}"))
         }
     });
-    shout(from, own, target, port, 20);
+
+    send_to_group(from, own, target, port, 20);
     for (index, listener) in listeners.iter().enumerate() {
         assert_eq!(listener.copies(20), [1; 20], "copies at listener {index}");
     }
@@ -319,35 +329,41 @@ pub enum Pace {
     Slow,
 }
 
-/// Bytes written at once at the slow pace, and the pause between two writes.
-const PIECE: (usize, Duration) = (32 << 10, Duration::from_millis(50));
+/// Bytes written at once at the slow pace.
+const PIECE_BYTES: usize = 32 << 10;
+/// The pause between two writes at the slow pace.
+const PIECE_PAUSE: Duration = Duration::from_millis(50);
 
 /// Moves `size_bytes` by TCP at a pace and compares the checksums of both ends.
 pub fn paced(from: &Namespace, to: &Namespace, address: &str, size_bytes: usize, pace: Pace) {
     if pace == Pace::Fast {
         return transfer(from, to, address, size_bytes);
     }
+
     let sent = payload(size_bytes);
     let write = |stream: &mut TcpStream| {
-        for piece in sent.chunks(PIECE.0) {
+        for piece in sent.chunks(PIECE_BYTES) {
             stream
                 .write_all(piece)
                 .expect("the stream takes everything");
-            std::thread::sleep(PIECE.1);
+            std::thread::sleep(PIECE_PAUSE);
         }
     };
-    let ((), received) = connected((from, to), address, write, |stream| {
+
+    let ((), received) = over_tcp((from, to), address, write, |stream| {
         read_all(stream, size_bytes)
     });
     assert_same(&received, &sent);
 }
 
-/// Payload of each datagram, bytes: some fit any path, some none, which containers then cut.
+/// The payload sizes that are used in turn. The small ones fit any path, and the large ones are fragmented by the sender.
 const DATAGRAM_BYTES: [usize; 4] = [400, 1200, 4000, 8000];
 /// Datagrams under way at a time: a burst that socket buffers hold.
 const DATAGRAM_WINDOW: usize = 8;
 /// How long an acknowledgement is waited for before a datagram is sent again.
 const DATAGRAM_WAIT: Duration = Duration::from_millis(100);
+/// Each datagram begins with its number, a little-endian `u64`. The acknowledgement is that number alone.
+const NUMBER_BYTES: usize = 8;
 
 /// Moves `size_bytes` in numbered UDP datagrams of several sizes, each sent until it is
 /// acknowledged, and compares the checksums of both ends.
@@ -355,6 +371,7 @@ pub fn datagrams(from: &Namespace, to: &Namespace, address: &str, size_bytes: us
     let address: IpAddr = address.parse().expect("an address");
     let receiver = to.within(|| UdpSocket::bind((address, 0)).expect("the address is there"));
     let target = receiver.local_addr().expect("bound");
+
     let sent = payload(size_bytes);
     let mut pieces = Vec::new();
     let mut start = 0;
@@ -364,6 +381,7 @@ pub fn datagrams(from: &Namespace, to: &Namespace, address: &str, size_bytes: us
         pieces.push(start..end);
         start = end;
     }
+
     let received = std::thread::scope(|scope| {
         let count = pieces.len();
         let receiver = scope.spawn(move || collect(&receiver, count));
@@ -397,27 +415,34 @@ fn deliver(socket: &UdpSocket, first: usize, datagrams: &[Vec<u8>]) {
     socket
         .set_read_timeout(Some(DATAGRAM_WAIT))
         .expect("a valid time");
-    let mut open: Vec<bool> = vec![true; datagrams.len()];
+
+    let mut pending: Vec<bool> = vec![true; datagrams.len()];
     wait_for("datagrams to be acknowledged", || {
-        let unacknowledged = datagrams.iter().zip(&open).filter(|(_, open)| **open);
+        let unacknowledged = datagrams
+            .iter()
+            .zip(&pending)
+            .filter(|(_, is_pending)| **is_pending);
         for (datagram, _) in unacknowledged {
-            // An error tells of an earlier one that was too big; the kernel cuts the next.
+            // An error means that an earlier datagram was too big. The kernel fragments the next one.
             let _ = socket.send(datagram);
         }
+
         let mut answer = [0; 16];
-        while open.contains(&true) {
+        while pending.contains(&true) {
             match socket.recv(&mut answer) {
                 Ok(length) => {
-                    let index = number_of(&answer[..length]).and_then(|n| n.checked_sub(first));
-                    if let Some(open) = index.and_then(|index| open.get_mut(index)) {
-                        *open = false;
+                    let index =
+                        number_of(&answer[..length]).and_then(|number| number.checked_sub(first));
+                    if let Some(is_pending) = index.and_then(|index| pending.get_mut(index)) {
+                        *is_pending = false;
                     }
                 }
                 Err(error) if is_timeout(&error) => break,
                 Err(_) => {}
             }
         }
-        let missing = open.iter().filter(|open| **open).count();
+
+        let missing = pending.iter().filter(|is_pending| **is_pending).count();
         if missing == 0 {
             Ok(())
         } else {
@@ -437,43 +462,49 @@ fn collect(socket: &UdpSocket, count: usize) -> Vec<u8> {
     let mut pieces: Vec<Option<Vec<u8>>> = vec![None; count];
     let mut missing = count;
     let mut bytes = vec![0; 1 << 16];
-    let settle = |missing: usize| if missing == 0 { SETTLE } else { LONG };
+    let timeout = |missing: usize| if missing == 0 { SETTLE } else { LONG };
+
     loop {
         let (length, from) = match socket.recv_from(&mut bytes) {
-            Ok(got) => got,
+            Ok(received) => received,
             Err(error) if missing == 0 && is_timeout(&error) => break,
             Err(error) => panic!("{missing} of {count} datagrams are missing: {error}"),
         };
+
         let number = number_of(&bytes[..length]).expect("a number");
         if pieces[number].is_none() {
-            pieces[number] = Some(bytes[8..length].to_vec());
+            pieces[number] = Some(bytes[NUMBER_BYTES..length].to_vec());
             missing -= 1;
             socket
-                .set_read_timeout(Some(settle(missing)))
+                .set_read_timeout(Some(timeout(missing)))
                 .expect("a valid time");
         }
-        socket.send_to(&bytes[..8], from).expect("a way back");
+        socket
+            .send_to(&bytes[..NUMBER_BYTES], from)
+            .expect("a way back");
     }
     pieces.into_iter().flatten().flatten().collect()
 }
 
-/// The segment size both ends of a new connection hold the other to, bytes.
+/// Returns the MSS that each end of a new connection uses, the client's first.
 pub fn offered_segment(from: &Namespace, to: &Namespace, address: &str) -> [usize; 2] {
     let address: IpAddr = address.parse().expect("an address");
     let listener = to.within(|| TcpListener::bind((address, 0)).expect("the address is there"));
     let target = SocketAddr::new(address, listener.local_addr().expect("bound").port());
     let client = from.within(|| TcpStream::connect_timeout(&target, LONG).expect("a way there"));
     let server = accept(&listener);
+
     let sizes = [from, to].map(|namespace| {
         let port = format!(":{}", target.port());
         let filter = ["( dport = ", &port, " or sport = ", &port, " )"].concat();
-        let told = namespace.run("ss", &["-tinH", "state", "established", &filter]);
-        let size = told.split_whitespace().find_map(|word| {
+        let sockets = namespace.run("ss", &["-tinH", "state", "established", &filter]);
+        let size = sockets.split_whitespace().find_map(|word| {
             let size = word.strip_prefix("mss:")?;
             size.parse().ok()
         });
-        size.unwrap_or_else(|| panic!("no segment size in: {told}"))
+        size.unwrap_or_else(|| panic!("no segment size in: {sockets}"))
     });
+
     drop((client, server));
     sizes
 }

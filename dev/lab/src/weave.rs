@@ -104,6 +104,7 @@ impl WeavePeer {
         };
         let process = launch.spawn_by(|command| in_front_of("nice", &[], &command));
         *self.process.borrow_mut() = Some(process.expect("the original starts"));
+
         wait_for(
             &format!("the original on {} to answer", self.host.name()),
             || {
@@ -123,6 +124,7 @@ impl WeavePeer {
                 signal(pid, Signal::TERM);
             }
         }
+
         wait_until("the original to end", || {
             !matches!(child.try_wait(), Ok(None))
         });
@@ -139,10 +141,10 @@ impl WeavePeer {
 
     /// Fetches `path` from the router's HTTP API.
     fn get(&self, path: &str) -> Result<String, String> {
-        let said = self.host.namespace.within(|| request("GET", path))?;
-        match said.status {
-            200 => Ok(said.body),
-            _ => Err(format!("{said:?}")),
+        let response = self.host.namespace.within(|| request("GET", path))?;
+        match response.status {
+            200 => Ok(response.body),
+            _ => Err(format!("{response:?}")),
         }
     }
 

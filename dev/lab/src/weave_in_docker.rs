@@ -1,4 +1,4 @@
-//! The original as users have it: in containers of Docker. Without its program there is a stand-in, with a database that it wrote.
+//! Weave Net as users run it, in Docker containers. Without its binaries, a stand-in uses a database that Weave Net wrote.
 
 use std::path::Path;
 
@@ -9,31 +9,32 @@ use crate::docker::IMAGE;
 pub const RANGE: &str = "10.40.0.0/16";
 /// See [`RANGE`].
 pub const EXPOSED: &str = "10.40.0.1/16";
-/// What a real one wrote as the first of two peers.
+/// The database that Weave Net wrote as the first of two peers.
 pub const DATABASE: &[u8] = include_bytes!("../../../crates/wire/testdata/weavedata.db");
 
 /// What runs in the container `weave`.
 #[derive(Debug, Clone, Copy)]
 pub enum Router<'a> {
-    /// Its router and its wait program.
+    /// Weave Net's router and its wait program.
     Real(&'a Path, &'a Path),
-    /// A process that only has its name, beside a bridge and this database.
+    /// A process that only has the router's name, with a bridge and this database.
     StandIn(&'a Path),
 }
 
-/// Lines of the shell that launch it on a host with an engine, with the lab's passphrase and these flags. The directory is theirs.
+/// Returns a script that launches Weave Net on a host with Docker, with the lab's passphrase and these flags.
+/// The script keeps its files in `directory`.
 pub fn launch(router: Router<'_>, directory: &Path, flags: &str) -> String {
-    let own = match router {
+    let variables = match router {
         Router::Real(program, wait) => format!("ROUTER={program:?} WAIT={wait:?}"),
         Router::StandIn(database) => format!("DATABASE={database:?} EXPOSED={EXPOSED}"),
     };
     let script = include_str!("contained.sh");
     format!(
-        "{own} HERE={directory:?} IMAGE={IMAGE}\nexport WEAVE_PASSWORD={PASSWORD}\nset -- {flags}\n{script}"
+        "{variables} HERE={directory:?} IMAGE={IMAGE}\nexport WEAVE_PASSWORD={PASSWORD}\nset -- {flags}\n{script}"
     )
 }
 
-/// Lines that start a container as its proxy does, plug it in with this address, and print its id.
+/// Returns a script that starts a container as Weave Net's proxy does, attaches it with this address, and prints its id.
 pub fn start_beside_stand_in(name: &str, address: &str) -> String {
     format!(
         r#"w=$(docker inspect -f '{{{{range .Mounts}}}}{{{{if eq .Destination "/w"}}}}{{{{.Source}}}}{{{{end}}}}{{{{end}}}}' weave)

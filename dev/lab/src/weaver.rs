@@ -1,6 +1,6 @@
-//! How the original router's daemon, `weaver`, is started and given a container: for every test and trial.
+//! Starts Weave Net's router, `weaver`, and attaches containers to it, for tests and benchmarks.
 //!
-//! Where it is, `WEFT_PEER_WEAVER` says. Nothing of it is part of this project.
+//! `WEFT_PEER_WEAVER` names the binary. No part of it belongs to this project.
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
@@ -11,44 +11,44 @@ use crate::polling::{LONG, try_for};
 use crate::program::output;
 use crate::{control, netns};
 
-/// Environment variable with its path.
+/// The environment variable with the router's path.
 pub const VARIABLE: &str = "WEFT_PEER_WEAVER";
-/// The option that says where to answer questions for names. Without it there are no names.
+/// The flag for the address of the router's DNS server. Without it, DNS is turned off.
 pub const DNS_LISTEN: &str = "--dns-listen-address";
-/// What it says in all its runs, in its directory.
+/// The log of all the router's runs, in its directory.
 pub const LOG: &str = "original.log";
 
-/// Keeps it from asking its makers for a newer version.
+/// Turns off the router's online check for a newer version.
 const NO_CHECKPOINT: (&str, &str) = ("CHECKPOINT_DISABLE", "1");
-/// Largest packet of a container on its bridge, bytes.
+/// The MTU of a container on the router's bridge.
 const CONTAINER_MTU_BYTES: &str = "65535";
 
-/// Where it is, if somebody said so.
+/// Returns the router's path, if it was given.
 pub fn path() -> Option<PathBuf> {
     let path = std::env::var_os(VARIABLE)?;
-    // It is started in a directory of its own.
+    // The path must be absolute, because the router runs in another directory.
     std::path::absolute(path).ok()
 }
 
-/// What it finds around itself, and forwards by.
+/// The router's environment and datapath.
 #[derive(Debug, Clone, Copy)]
 pub enum Setting<'a> {
-    /// By sleeve, without Docker.
+    /// Sleeve, without Docker.
     Alone,
-    /// By sleeve, beside the engine at this address.
+    /// Sleeve, with the Docker Engine at this address.
     Engine(&'a str),
-    /// By Open vSwitch, in an emulated machine that has only busybox.
+    /// The fast datapath (Open vSwitch), in an emulated machine that has only busybox.
     Emulated,
 }
 
-/// One start of it.
+/// The parameters for one start of the router.
 #[derive(Debug, Clone, Copy)]
 pub struct Launch<'a> {
-    /// The daemon.
+    /// The router's binary.
     pub program: &'a Path,
     /// The network namespace of its host.
     pub netns: &'a str,
-    /// Where it keeps state and log; made if need be.
+    /// The directory for its state and log, which is created if necessary.
     pub directory: &'a Path,
     /// Its peer name.
     pub name: &'a str,
@@ -56,7 +56,7 @@ pub struct Launch<'a> {
     pub nickname: &'a str,
     /// The password of its network.
     pub password: Option<&'a str>,
-    /// What is around it.
+    /// Its environment and datapath.
     pub setting: Setting<'a>,
     /// Further options, and peers.
     pub arguments: &'a [&'a str],
@@ -68,16 +68,18 @@ impl Launch<'_> {
         self.spawn_by(|command| command)
     }
 
-    /// As `spawn`, by a command that is put around its own: one that chooses its cores, say.
-    pub fn spawn_by(&self, around: impl FnOnce(Command) -> Command) -> Result<Child, String> {
+    /// Like [`spawn`](Self::spawn), but `wrap` can wrap the command in another, for example to pin it to cores.
+    pub fn spawn_by(&self, wrap: impl FnOnce(Command) -> Command) -> Result<Child, String> {
         let error = |error: std::io::Error| format!("{}: {error}", self.directory.display());
         fs::create_dir_all(self.directory).map_err(error)?;
-        // Left by a run before, it makes the router use the peers of that run.
+        // If an earlier run has left this file, the router uses the peers of that run.
         let _ = fs::remove_file(self.directory.join("restart.sentinel"));
+
         let log = self.directory.join(LOG);
         let log = File::options().create(true).append(true).open(log);
         let log = log.map_err(error)?;
-        around(self.command())
+
+        wrap(self.command())
             .current_dir(self.directory)
             .envs([NO_CHECKPOINT])
             .env("WEAVE_PASSWORD", self.password.unwrap_or_default())
@@ -90,8 +92,8 @@ impl Launch<'_> {
             .map_err(|error| format!("{}: {error}", self.program.display()))
     }
 
-    /// The start as a line that a shell becomes it by. Each word stands in double quotes, so the fields may name
-    /// the shell's variables; directory, log and password are the script's to provide.
+    /// Returns a shell line that `exec`s the router. Each word is in double quotes, so the fields may refer to shell variables.
+    /// The script has to provide the directory, the log and the password.
     pub fn shell_line(&self) -> String {
         let command = self.command();
         let words = [command.get_program()]
@@ -100,7 +102,9 @@ impl Launch<'_> {
         let words: Vec<_> = words
             .map(|word| format!("\"{}\"", word.display()))
             .collect();
-        let (directory, (name, value)) = (self.directory.display(), NO_CHECKPOINT);
+
+        let directory = self.directory.display();
+        let (name, value) = NO_CHECKPOINT;
         format!(
             "cd \"{directory}\" && export {name}={value} && exec {}",
             words.join(" ")
@@ -108,17 +112,17 @@ impl Launch<'_> {
     }
 
     fn command(&self) -> Command {
-        // It takes process 1 for the first of its host, so it gets to be that itself. Beside an engine it looks for
-        // containers by their process numbers as well, and only seems to be.
-        let seem = "mount --bind /proc/$$ /proc/1 && exec \"$0\" \"$@\"";
+        // The router takes PID 1 for its host's init, so it runs as PID 1 of a new PID namespace. With Docker it also looks up
+        // containers by their PIDs, so there it stays in this PID namespace and mounts itself over `/proc/1`.
+        let pose_as_init = "mount --bind /proc/$$ /proc/1 && exec \"$0\" \"$@\"";
         let own_pids = ["unshare", "-m", "-p", "-f", "--mount-proc"];
-        let (front, options) = match self.setting {
+        let (wrapper, options) = match self.setting {
             Setting::Alone => (
                 [&own_pids[..], &["--kill-child"]].concat(),
                 vec!["--no-fastdp", "--docker-api", ""],
             ),
             Setting::Engine(address) => (
-                vec!["unshare", "-m", "sh", "-c", seem],
+                vec!["unshare", "-m", "sh", "-c", pose_as_init],
                 vec!["--no-fastdp", "--docker-api", address],
             ),
             Setting::Emulated => (
@@ -126,9 +130,12 @@ impl Launch<'_> {
                 vec!["--datapath", "datapath", "--docker-api", ""],
             ),
         };
-        let mut command = netns::exec(self.netns, front[0]);
-        command.args(&front[1..]).arg(self.program).args(options);
-        command.args((!self.arguments.contains(&DNS_LISTEN)).then_some("--no-dns"));
+
+        let mut command = netns::exec(self.netns, wrapper[0]);
+        command.args(&wrapper[1..]).arg(self.program).args(options);
+        if !self.arguments.contains(&DNS_LISTEN) {
+            command.arg("--no-dns");
+        }
         command.args(["--port", "6783", "--http-addr", control::ADDRESS]);
         command.args(["--status-addr", "127.0.0.1:6782"]);
         command.arg("--db-prefix").arg(self.directory.join("db"));
@@ -143,7 +150,7 @@ pub fn spawn_on(
     host: &Host,
     (program, setting): (&Path, Setting<'_>),
     arguments: &[&str],
-    around: impl FnOnce(Command) -> Command,
+    wrap: impl FnOnce(Command) -> Command,
 ) -> Result<Child, String> {
     let password = host.password();
     let launch = Launch {
@@ -156,26 +163,29 @@ pub fn spawn_on(
         setting,
         arguments,
     };
-    launch.spawn_by(around)
+    launch.spawn_by(wrap)
 }
 
-/// Plugs the namespace of a container into the bridge in that of a host, as the original's own tools do.
+/// Attaches a container's namespace to the bridge in a host's namespace, as Weave Net's own tools do.
 pub fn plug(host: &str, container: &str, address: &str) -> Result<(), String> {
     try_for("the bridge of the original", LONG, || {
         netns::ip(host, &["link", "show", "dev", "weave"])
     })?;
+
     let ports = netns::ip(host, &["-o", "link", "show", "master", "weave"])?;
     let mut names = (1..).map(|number| format!("port{number}"));
     let port = names.find(|name| !ports.contains(&format!(" {name}@")));
     let port = port.expect("numbers do not end");
+
     let mtu = ["mtu", CONTAINER_MTU_BYTES];
     let veth = ["type", "veth", "peer", "name", "ethwe"];
-    let place = ["netns", container];
+    let netns_words = ["netns", container];
     netns::ip(
         host,
-        &[&["link", "add", &port][..], &mtu, &veth, &mtu, &place].concat(),
+        &[&["link", "add", &port][..], &mtu, &veth, &mtu, &netns_words].concat(),
     )?;
     output(netns::exec(container, "ethtool").args(["-K", "ethwe", "tx", "off"]))?;
+
     netns::ip(host, &["link", "set", &port, "master", "weave", "up"])?;
     netns::ip(
         container,

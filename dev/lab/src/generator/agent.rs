@@ -1,8 +1,8 @@
-//! The traffic of a soak: a program in each container that sends to all others and answers them.
+//! The traffic of a soak test: an agent in each container sends to all others and answers them.
 //!
 //! Datagrams carry sender, number, random length and checksum; streams carry up to a megabyte whose
-//! checksum the receiver sends back. What fails is counted; what arrives altered is counted apart, for
-//! that must never happen.
+//! checksum the receiver sends back. Failures are counted. Altered data is counted separately, because
+//! it must never occur.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -33,24 +33,29 @@ const DATAGRAM_BYTES_MAX: usize = 4000;
 /// Most datagrams are smaller than this and travel as one packet.
 const USUAL_BYTES_MAX: usize = 1300;
 const STREAM_BYTES_MAX: u64 = 1_000_000;
-/// Sender, number and checksum.
+/// The header has three big-endian `u64` fields: sender, number and checksum.
 const HEADER_BYTES: usize = 8 + 8 + 8;
-/// After that long a stream that does not go on has failed.
-const PATIENCE: Duration = Duration::from_secs(20);
-/// How many numbers back a repetition is noticed.
+const SENDER_OFFSET: usize = 0;
+const NUMBER_OFFSET: usize = 8;
+const CHECKSUM_OFFSET: usize = 16;
+/// A stream that stalls for this long has failed.
+const STREAM_TIMEOUT: Duration = Duration::from_secs(20);
+/// How many recent numbers are remembered to detect duplicates.
 const WINDOW: usize = 4096;
 
-/// Numbers that one agent counts.
-const COUNTED: usize = 6 + 2 * PEERS;
+/// The number of counters that are not kept for each peer.
+const TOTALS: usize = 6;
+/// The number of counters of one agent.
+const COUNTERS: usize = TOTALS + 2 * PEERS;
 
 /// What agents have counted, one or all of them together.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
-pub struct Counts([u64; COUNTED]);
+pub struct Counts([u64; COUNTERS]);
 
 /// Something an agent counts; peers are numbers from 0.
 #[derive(Debug, Clone, Copy)]
 pub enum Event {
-    /// A datagram that came before.
+    /// A duplicate of an earlier datagram.
     Repeated,
     /// A datagram that has come as often as there are hosts, which only a loop explains.
     Looped,
@@ -69,7 +74,7 @@ pub enum Event {
 }
 
 impl Event {
-    const fn place(self) -> usize {
+    const fn index(self) -> usize {
         match self {
             Self::Repeated => 0,
             Self::StreamDone => 1,
@@ -77,8 +82,8 @@ impl Event {
             Self::StreamByte => 3,
             Self::Altered => 4,
             Self::Looped => 5,
-            Self::SentTo(peer) => 6 + peer,
-            Self::ReceivedFrom(peer) => 6 + PEERS + peer,
+            Self::SentTo(peer) => TOTALS + peer,
+            Self::ReceivedFrom(peer) => TOTALS + PEERS + peer,
         }
     }
 }
@@ -94,12 +99,12 @@ impl Counts {
 
     /// How often it happened.
     pub const fn of(&self, event: Event) -> u64 {
-        self.0[event.place()]
+        self.0[event.index()]
     }
 
     /// These counts, with that of one event replaced.
     pub const fn with(mut self, event: Event, count: u64) -> Self {
-        self.0[event.place()] = count;
+        self.0[event.index()] = count;
         self
     }
 
@@ -115,21 +120,21 @@ impl Counts {
             .sum()
     }
 
-    /// Both together.
+    /// Returns the sum of both counts.
     pub fn plus(&self, other: &Self) -> Self {
-        Self(std::array::from_fn(|place| self.0[place] + other.0[place]))
+        Self(std::array::from_fn(|index| self.0[index] + other.0[index]))
     }
 
-    /// What came after `earlier`.
+    /// Returns the increase since `earlier`.
     pub fn since(&self, earlier: &Self) -> Self {
-        Self(std::array::from_fn(|place| {
-            self.0[place].saturating_sub(earlier.0[place])
+        Self(std::array::from_fn(|index| {
+            self.0[index].saturating_sub(earlier.0[index])
         }))
     }
 }
 
 /// Counters in use by several threads.
-struct Counters([AtomicU64; COUNTED]);
+struct Counters([AtomicU64; COUNTERS]);
 
 impl Counters {
     fn new() -> Self {
@@ -137,14 +142,14 @@ impl Counters {
     }
 
     fn add(&self, event: Event, number: u64) {
-        self.0[event.place()].fetch_add(number, Ordering::Relaxed);
+        self.0[event.index()].fetch_add(number, Ordering::Relaxed);
     }
 
     fn line(&self) -> String {
         let numbers = self
             .0
             .each_ref()
-            .map(|n| n.load(Ordering::Relaxed).to_string());
+            .map(|counter| counter.load(Ordering::Relaxed).to_string());
         numbers.join(" ")
     }
 }
@@ -154,12 +159,14 @@ pub(super) fn run(arguments: &[&str]) -> Result<String, String> {
     let [number, seed, others @ ..] = arguments else {
         return Err("an agent needs its number, a seed and addresses".to_owned());
     };
+
     let number = number
         .parse::<u64>()
         .map_err(|e| format!("{number}: {e}"))?;
     let seed = seed.parse::<u64>().map_err(|e| format!("{seed}: {e}"))?;
     let others: Result<Vec<Ipv4Addr>, _> = others.iter().map(|other| other.parse()).collect();
     let others = others.map_err(|e| format!("{arguments:?}: {e}"))?;
+
     serve(number, seed, others).map_err(|error| format!("agent {number}: {error}"))
 }
 
@@ -167,20 +174,29 @@ fn serve(number: u64, seed: u64, others: Vec<Ipv4Addr>) -> std::io::Result<Strin
     let counters = Arc::new(Counters::new());
     let socket = UdpSocket::bind(("0.0.0.0", UDP_PORT))?;
     let listener = TcpListener::bind(("0.0.0.0", TCP_PORT))?;
-    let (receiving, ours) = (socket.try_clone()?, Arc::clone(&counters));
-    thread::spawn(move || receive_datagrams(&receiving, &ours));
-    let ours = Arc::clone(&counters);
-    thread::spawn(move || accept_streams(&listener, &ours));
-    let (mut chance, ours, targets) = (Chance::new(seed), Arc::clone(&counters), others.clone());
-    thread::spawn(move || send_datagrams(&socket, number, &targets, &mut chance, &ours));
-    let (mut chance, ours) = (Chance::new(seed ^ 0x5eed), Arc::clone(&counters));
-    thread::spawn(move || send_streams(&others, &mut chance, &ours));
 
+    let receiving = socket.try_clone()?;
+    let shared = Arc::clone(&counters);
+    thread::spawn(move || receive_datagrams(&receiving, &shared));
+
+    let shared = Arc::clone(&counters);
+    thread::spawn(move || accept_streams(&listener, &shared));
+
+    let mut chance = Chance::new(seed);
+    let shared = Arc::clone(&counters);
+    let targets = others.clone();
+    thread::spawn(move || send_datagrams(&socket, number, &targets, &mut chance, &shared));
+
+    let mut chance = Chance::new(seed ^ 0x5eed);
+    let shared = Arc::clone(&counters);
+    thread::spawn(move || send_streams(&others, &mut chance, &shared));
+
+    // Print the counters every second until standard input is closed.
     let stop = end_of_input();
     let mut out = std::io::stdout();
     loop {
-        let word = stop.recv_timeout(Duration::from_secs(1));
-        if word != Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
+        let waited = stop.recv_timeout(Duration::from_secs(1));
+        if waited != Err(std::sync::mpsc::RecvTimeoutError::Timeout) {
             return Ok(counters.line());
         }
         writeln!(out, "{}", counters.line())?;
@@ -194,25 +210,26 @@ fn send_datagrams(
     chance: &mut Chance,
     counters: &Counters,
 ) {
-    let mut next = vec![0_u64; targets.len()];
+    let mut next_numbers = vec![0_u64; targets.len()];
     loop {
         let target = chance.index(targets.len());
-        let most = if chance.below(20) == 0 {
+        let length_max = if chance.below(20) == 0 {
             DATAGRAM_BYTES_MAX
         } else {
             USUAL_BYTES_MAX
         };
-        let length = HEADER_BYTES + chance.index(most - HEADER_BYTES);
-        let datagram = datagram(sender, next[target], length);
-        next[target] += 1;
-        // The kernel says here what became of earlier ones; it counts as sent.
+        let length = HEADER_BYTES + chance.index(length_max - HEADER_BYTES);
+        let datagram = datagram(sender, next_numbers[target], length);
+        next_numbers[target] += 1;
+
+        // An error here concerns an earlier datagram, so this one counts as sent.
         let _ = socket.send_to(&datagram, (targets[target], UDP_PORT));
         counters.add(Event::SentTo(peer_of(targets[target])), 1);
         thread::sleep(DATAGRAM_PAUSE);
     }
 }
 
-/// The number from 0 of the peer a container belongs to.
+/// Returns the zero-based index of the peer that a container's address belongs to.
 const fn peer_of(address: Ipv4Addr) -> usize {
     address.octets()[2] as usize - 1
 }
@@ -224,27 +241,30 @@ fn datagram(sender: u64, number: u64, length: usize) -> Vec<u8> {
     bytes.extend_from_slice(&number.to_be_bytes());
     bytes.extend_from_slice(&[0; 8]);
     bytes.extend(words(sender ^ number).flatten().take(length - HEADER_BYTES));
+
     let sum = checksum(&bytes);
-    bytes[16..24].copy_from_slice(&sum.to_be_bytes());
+    bytes[CHECKSUM_OFFSET..HEADER_BYTES].copy_from_slice(&sum.to_be_bytes());
     bytes
 }
 
-/// Sender and number, unless a byte was altered.
+/// Returns the sender and the number, or `None` if a byte was altered.
 fn read_datagram(bytes: &mut [u8]) -> Option<(u64, u64)> {
-    let field = |bytes: &[u8], at: usize| {
-        let bytes = bytes.get(at..at + 8)?;
+    let field = |bytes: &[u8], offset: usize| {
+        let bytes = bytes.get(offset..offset + 8)?;
         Some(u64::from_be_bytes(bytes.try_into().ok()?))
     };
-    let sum = field(bytes, 16)?;
-    bytes[16..24].fill(0);
-    (checksum(bytes) == sum).then_some((field(bytes, 0)?, field(bytes, 8)?))
+
+    // The checksum was computed with its own field set to zero.
+    let sum = field(bytes, CHECKSUM_OFFSET)?;
+    bytes[CHECKSUM_OFFSET..HEADER_BYTES].fill(0);
+    (checksum(bytes) == sum).then_some((field(bytes, SENDER_OFFSET)?, field(bytes, NUMBER_OFFSET)?))
 }
 
 fn receive_datagrams(socket: &UdpSocket, counters: &Counters) {
     let mut seen: BTreeMap<u64, Seen> = BTreeMap::new();
     let mut bytes = [0; 65_536];
     loop {
-        // An error tells of a datagram sent earlier.
+        // An error concerns a datagram that was sent earlier.
         let Ok((length, _)) = socket.recv_from(&mut bytes) else {
             continue;
         };
@@ -264,14 +284,18 @@ fn receive_datagrams(socket: &UdpSocket, counters: &Counters) {
     }
 }
 
-/// The numbers seen last of one sender, and how often each came.
+/// One sender's most recent numbers, and how often each has arrived.
 #[derive(Default)]
 struct Seen(BTreeMap<u64, usize>);
 
 impl Seen {
     /// Notes an arrival, and returns how many there have been.
     fn count(&mut self, number: u64) -> usize {
-        let count = *self.0.entry(number).and_modify(|it| *it += 1).or_insert(1);
+        let count = *self
+            .0
+            .entry(number)
+            .and_modify(|count| *count += 1)
+            .or_insert(1);
         if self.0.len() > WINDOW {
             self.0.pop_first();
         }
@@ -295,14 +319,16 @@ fn send_streams(targets: &[Ipv4Addr], chance: &mut Chance, counters: &Counters) 
     }
 }
 
-/// Sends a stream; whether the receiver saw the same bytes.
+/// Sends a stream, and returns whether the receiver saw the same bytes.
 fn send_stream(target: SocketAddr, length: u64) -> std::io::Result<bool> {
-    let mut stream = TcpStream::connect_timeout(&target, PATIENCE)?;
-    stream.set_write_timeout(Some(PATIENCE))?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    let mut stream = TcpStream::connect_timeout(&target, STREAM_TIMEOUT)?;
+    stream.set_write_timeout(Some(STREAM_TIMEOUT))?;
+    stream.set_read_timeout(Some(STREAM_TIMEOUT))?;
+
     let bytes: Vec<u8> = words(length).flatten().take(length as usize).collect();
     stream.write_all(&length.to_be_bytes())?;
     stream.write_all(&bytes)?;
+
     let mut sum = [0; 8];
     stream.read_exact(&mut sum)?;
     Ok(u64::from_be_bytes(sum) == checksum(&bytes))
@@ -311,7 +337,7 @@ fn send_stream(target: SocketAddr, length: u64) -> std::io::Result<bool> {
 fn accept_streams(listener: &TcpListener, counters: &Arc<Counters>) {
     for stream in listener.incoming().flatten() {
         let counters = Arc::clone(counters);
-        // As many at a time as there are other agents.
+        // The number of threads is bounded by the number of other agents.
         thread::spawn(move || {
             if let Ok(false) = receive_stream(stream) {
                 counters.add(Event::Altered, 1);
@@ -321,13 +347,14 @@ fn accept_streams(listener: &TcpListener, counters: &Arc<Counters>) {
 }
 
 fn receive_stream(mut stream: TcpStream) -> std::io::Result<bool> {
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(STREAM_TIMEOUT))?;
     let mut length = [0; 8];
     stream.read_exact(&mut length)?;
     let length = u64::from_be_bytes(length);
     if length > STREAM_BYTES_MAX {
         return Ok(false);
     }
+
     let mut bytes = vec![0; length as usize];
     stream.read_exact(&mut bytes)?;
     stream.write_all(&checksum(&bytes).to_be_bytes())?;
@@ -357,10 +384,10 @@ mod tests {
     fn an_altered_datagram_is_noticed() {
         let sound = datagram(3, 99, 700);
         assert_eq!(read_datagram(&mut sound.clone()), Some((3, 99)));
-        for place in [0, 9, 17, 30, 699] {
+        for index in [0, 9, 17, 30, 699] {
             let mut altered = sound.clone();
-            altered[place] ^= 1;
-            assert_eq!(read_datagram(&mut altered), None, "{place}");
+            altered[index] ^= 1;
+            assert_eq!(read_datagram(&mut altered), None, "{index}");
         }
         assert_eq!(read_datagram(&mut sound[..699].to_vec()), None);
         assert_eq!(read_datagram(&mut [0; 10]), None);

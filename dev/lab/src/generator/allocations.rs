@@ -1,21 +1,22 @@
-//! Clients of the address allocation of a daemon: each asks for one address after the other over a
-//! connection it keeps, as in Weave Net's HTTP API (docs/protocol/ipam.md 11).
+//! Clients of a daemon's IPAM. Each allocates one address after another over a persistent connection, with Weave Net's
+//! HTTP API (docs/protocol/ipam.md 11).
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use super::runtime::{PATIENCE, percentiles};
+use super::runtime::{IO_TIMEOUT, percentiles};
 use crate::polling::Stopwatch;
 
 /// Longest body of an answer that is read.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// Asks for `count` addresses by `clients` at once, then gives them back. Returns addresses per second and
-/// the median and 99th percentile of the time to an answer in microseconds; giving back is not measured.
+/// Allocates `count` addresses with `clients` concurrent clients, then releases them. Returns the allocations per second,
+/// and the median and 99th percentile of their latency in microseconds. Releasing is not measured.
 pub(super) fn run(server: &str, clients: u64, count: u64) -> std::io::Result<String> {
     Client::connect(server)?.ask("GET", "/ring")?;
+
     let next = AtomicU64::new(0);
     let whole = Stopwatch::start();
     let outcomes: Vec<std::io::Result<Vec<Duration>>> = std::thread::scope(|scope| {
@@ -32,22 +33,25 @@ pub(super) fn run(server: &str, clients: u64, count: u64) -> std::io::Result<Str
                 times.push(time.elapsed());
             }
         };
+
         let running: Vec<_> = (0..clients).map(|_| scope.spawn(client)).collect();
         let ended = running.into_iter().map(|thread| thread.join());
-        ended.map(|end| end.expect("no panic")).collect()
+        ended.map(|result| result.expect("no panic")).collect()
     });
     let seconds = whole.elapsed().as_secs_f64();
     let times: std::io::Result<Vec<_>> = outcomes.into_iter().collect();
     let mut times: Vec<Duration> = times?.into_iter().flatten().collect();
+
     let mut client = Client::connect(server)?;
     for number in 0..count {
         client.ask("DELETE", &path(number))?;
     }
+
     let rate = times.len() as f64 / seconds;
     Ok(format!("{rate:.1} {}", percentiles(&mut times)))
 }
 
-/// Where a container asks; its id is as long as Docker's.
+/// Returns the API path for a container whose id is as long as Docker's.
 fn path(number: u64) -> String {
     format!("/ip/{number:064x}")
 }
@@ -62,19 +66,19 @@ impl Client {
     pub(super) fn connect(server: &str) -> std::io::Result<Self> {
         let stream = TcpStream::connect(server)?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(PATIENCE))?;
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
         Ok(Self {
             stream: BufReader::new(stream),
             server: server.to_owned(),
         })
     }
 
-    /// The body of the answer, which must be a success.
+    /// Sends a request without a body, and returns the body of the response, which must be a success.
     fn ask(&mut self, method: &str, path: &str) -> std::io::Result<String> {
         self.send(method, path, "")
     }
 
-    /// The same with a body in JSON.
+    /// Like [`ask`](Self::ask), with a JSON body.
     pub(super) fn send(&mut self, method: &str, path: &str, body: &str) -> std::io::Result<String> {
         let request = format!(
             "{method} {path} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/json\r\n\
@@ -83,6 +87,7 @@ impl Client {
             body.len()
         );
         self.stream.get_mut().write_all(request.as_bytes())?;
+
         let status = self.line()?;
         let mut length = 0;
         loop {
@@ -96,12 +101,14 @@ impl Client {
                 length = value.trim().parse().map_err(std::io::Error::other)?;
             }
         }
+
         if length > BODY_BYTES_MAX {
             return Err(std::io::Error::other("the answer is too long"));
         }
         let mut body = vec![0; length];
         self.stream.read_exact(&mut body)?;
         let body = String::from_utf8_lossy(&body).into_owned();
+
         if status.starts_with("HTTP/1.1 2") {
             Ok(body)
         } else {

@@ -39,11 +39,12 @@ pub(super) struct Load {
     pub(super) time: Duration,
 }
 
-/// Sends until the time is over; number of datagrams sent and the microseconds it took.
+/// Sends until the time is over. Returns the number of datagrams sent and the microseconds that it took.
 pub(super) fn send(address: &str, load: Load) -> Result<String> {
     if load.flows == 0 || load.bytes < BYTES_MIN || load.per_second == 0 {
         return Err(Error::new(ErrorKind::InvalidInput, "nothing to send"));
     }
+
     let sockets: Vec<UdpSocket> = (0..load.flows)
         .map(|_| {
             let socket = UdpSocket::bind(("0.0.0.0", 0))?;
@@ -52,8 +53,9 @@ pub(super) fn send(address: &str, load: Load) -> Result<String> {
         })
         .collect::<Result<_>>()?;
     greet(&sockets[0])?;
+
     let mut datagram = vec![0x5a; load.bytes];
-    let mut turn = (0..load.flows).cycle();
+    let mut flows = (0..load.flows).cycle();
     let mut sent = 0_u64;
     let watch = Stopwatch::start();
     loop {
@@ -61,14 +63,15 @@ pub(super) fn send(address: &str, load: Load) -> Result<String> {
         if elapsed >= load.time {
             return Ok(format!("{sent} {}", elapsed.as_micros()));
         }
+
         let due = (elapsed.as_secs_f64() * load.per_second as f64) as u64;
         let burst = due.saturating_sub(sent);
         for _ in 0..burst {
-            let flow = turn.next().expect("a cycle does not end");
+            let flow = flows.next().expect("a cycle does not end");
             datagram[..2].copy_from_slice(&flow.to_be_bytes());
             match sockets[usize::from(flow)].send(&datagram) {
                 Ok(_) => sent += 1,
-                Err(error) if is_passing(&error) => {}
+                Err(error) if is_transient(&error) => {}
                 Err(error) => return Err(error),
             }
             if watch.elapsed() >= load.time {
@@ -79,15 +82,15 @@ pub(super) fn send(address: &str, load: Load) -> Result<String> {
     }
 }
 
-/// A queue was full or a path was just learned; the next datagram may pass.
-fn is_passing(error: &Error) -> bool {
-    const NO_BUFFERS: i32 = 105;
-    const TOO_BIG: i32 = 90;
+/// Whether a queue was full or a path MTU was just learned, so that the next datagram may pass.
+fn is_transient(error: &Error) -> bool {
+    const ENOBUFS: i32 = 105;
+    const EMSGSIZE: i32 = 90;
     error.kind() == ErrorKind::WouldBlock
-        || matches!(error.raw_os_error(), Some(NO_BUFFERS | TOO_BIG))
+        || matches!(error.raw_os_error(), Some(ENOBUFS | EMSGSIZE))
 }
 
-/// Waits for the far end, so that what is counted finds every table filled.
+/// Waits until the far end replies, so that the tables on the path are filled before counting begins.
 fn greet(socket: &UdpSocket) -> Result<()> {
     socket.set_read_timeout(Some(GREETING_PAUSE))?;
     let mut answer = [0; 16];
@@ -105,15 +108,18 @@ fn greet(socket: &UdpSocket) -> Result<()> {
     Err(Error::new(ErrorKind::TimedOut, "no answer to greetings"))
 }
 
-/// Counts until it falls silent: datagrams, their bytes, microseconds from the first to the last,
-/// and the number of flows seen.
-pub(super) fn count(address: &str, patience: Duration) -> Result<String> {
+/// Counts datagrams until none arrives for [`SILENCE`]. Returns their number, their bytes, the microseconds from the first
+/// to the last, and the number of flows seen.
+pub(super) fn count(address: &str, timeout: Duration) -> Result<String> {
     let socket = UdpSocket::bind((address, PORT))?;
-    socket.set_read_timeout(Some(patience))?;
+    socket.set_read_timeout(Some(timeout))?;
+
     let mut block = vec![0; 64 * 1024];
     let mut seen = vec![false; usize::from(u16::MAX) + 1];
-    let (mut datagrams, mut bytes) = (0_u64, 0_u64);
-    let mut since: Option<(Stopwatch, Duration)> = None;
+    let mut datagrams = 0_u64;
+    let mut bytes = 0_u64;
+    // A stopwatch started at the first datagram, and its reading at the latest one.
+    let mut span: Option<(Stopwatch, Duration)> = None;
     loop {
         match socket.recv_from(&mut block) {
             Ok((length, from)) if length < BYTES_MIN => {
@@ -123,11 +129,11 @@ pub(super) fn count(address: &str, patience: Duration) -> Result<String> {
                 datagrams += 1;
                 bytes += length as u64;
                 seen[usize::from(u16::from_be_bytes([block[0], block[1]]))] = true;
-                match &mut since {
+                match &mut span {
                     Some((watch, last)) => *last = watch.elapsed(),
                     None => {
                         socket.set_read_timeout(Some(SILENCE))?;
-                        since = Some((Stopwatch::start(), Duration::ZERO));
+                        span = Some((Stopwatch::start(), Duration::ZERO));
                     }
                 }
             }
@@ -136,7 +142,8 @@ pub(super) fn count(address: &str, patience: Duration) -> Result<String> {
             Err(error) => return Err(error),
         }
     }
-    let micros = since.map_or(0, |(_, last)| last.as_micros());
+
+    let micros = span.map_or(0, |(_, last)| last.as_micros());
     let flows = seen.iter().filter(|seen| **seen).count();
     Ok(format!("{datagrams} {bytes} {micros} {flows}"))
 }
@@ -156,11 +163,11 @@ mod tests {
         };
         let sent = send("127.0.0.1", load).expect("the far end answers");
         let sent: u64 = sent.split(' ').next().unwrap().parse().unwrap();
-        let said = far.join().unwrap().expect("datagrams arrive");
-        let numbers: Vec<u64> = said.split(' ').map(|n| n.parse().unwrap()).collect();
-        assert!(numbers[0] > 0 && numbers[0] <= sent, "{said} of {sent}");
+        let printed = far.join().unwrap().expect("datagrams arrive");
+        let numbers: Vec<u64> = printed.split(' ').map(|n| n.parse().unwrap()).collect();
+        assert!(numbers[0] > 0 && numbers[0] <= sent, "{printed} of {sent}");
         assert_eq!(numbers[1], numbers[0] * 64);
-        assert!(numbers[3] <= 20 && numbers[3] > 0, "{said}");
+        assert!(numbers[3] <= 20 && numbers[3] > 0, "{printed}");
     }
 
     #[test]

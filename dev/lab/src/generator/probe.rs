@@ -1,4 +1,4 @@
-//! Numbered datagrams that come back: whether and when containers reach each other.
+//! UDP echo probes, which show whether and when containers reach each other.
 //!
 //! `udp-echo` and `udp-ping` run inside containers; [`start`] reads what `udp-ping` prints.
 //! Times are seconds since the machine started, which all processes have in common, to 10 ms.
@@ -15,8 +15,8 @@ use crate::namespace::Namespace;
 use crate::program::{Reporter, Running};
 
 const PORT: u16 = 7790;
-/// What a datagram carries behind its number.
-const FILLING: [u8; 56] = [0x77; 56];
+/// The padding after a datagram's number.
+const PADDING: [u8; 56] = [0x77; 56];
 /// A datagram that has not come back by then is lost, seconds.
 const LOST_AFTER_SECS: f64 = 2.0;
 /// How many answers are remembered.
@@ -34,38 +34,41 @@ pub(super) fn echo() -> std::io::Result<String> {
     let mut bytes = [0; 2048];
     loop {
         let (length, from) = socket.recv_from(&mut bytes)?;
-        // The way back may be broken, that is what this is about.
+        // The return path may be broken, which is what the probe measures.
         let _ = socket.send_to(&bytes[..length], from);
     }
 }
 
-/// Sends until its standard input is closed, and says what came of each datagram.
+/// Sends until its standard input is closed. Prints `r TIME` for each reply and `l TIME` for each lost datagram.
 pub(super) fn ping(target: &str, every: Duration) -> std::io::Result<String> {
     let socket = UdpSocket::bind(("0.0.0.0", 0))?;
     socket.connect((target, PORT))?;
     let stop = end_of_input();
     let mut out = std::io::stdout();
+
     let mut waiting = Waiting::default();
     let mut next_secs = uptime_secs();
     let mut sent = 0_u64;
     let mut stopped_secs = None;
     loop {
         let now = uptime_secs();
-        let over = stop.try_recv() == Err(TryRecvError::Disconnected);
-        if over && stopped_secs.is_none() {
+        let is_input_closed = stop.try_recv() == Err(TryRecvError::Disconnected);
+        if is_input_closed && stopped_secs.is_none() {
             stopped_secs = Some(now);
         }
-        if stopped_secs.is_some_and(|at| now > at + LOST_AFTER_SECS + 0.1) {
+        if stopped_secs.is_some_and(|stopped| now > stopped + LOST_AFTER_SECS + 0.1) {
             return Ok(format!("end {sent} {} {}", waiting.returned, waiting.lost));
         }
+
         if stopped_secs.is_none() && now >= next_secs {
             // The kernel reports an earlier refusal here; the datagram counts as sent.
-            let _ = socket.send(&[&sent.to_be_bytes()[..], &FILLING].concat());
+            let _ = socket.send(&[&sent.to_be_bytes()[..], &PADDING].concat());
             waiting.sent(sent, now);
             sent += 1;
             // A process that did not get to run does not send what it missed.
             next_secs = (next_secs + every.as_secs_f64()).max(now - every.as_secs_f64());
         }
+
         let pause = (next_secs - uptime_secs()).clamp(0.002, 0.05);
         socket.set_read_timeout(Some(Duration::from_secs_f64(pause)))?;
         let mut bytes = [0; 2048];
@@ -75,6 +78,7 @@ pub(super) fn ping(target: &str, every: Duration) -> std::io::Result<String> {
         {
             writeln!(out, "r {:.2}", uptime_secs())?;
         }
+
         for sent_secs in waiting.give_up(uptime_secs()) {
             writeln!(out, "l {sent_secs:.2}")?;
         }
@@ -94,14 +98,14 @@ impl Waiting {
         self.sent_secs.insert(number, now_secs);
     }
 
-    /// Whether it was waited for.
+    /// Records a reply, and returns whether it was still awaited.
     fn came_back(&mut self, number: u64) -> bool {
         let known = self.sent_secs.remove(&number).is_some();
         self.returned += u64::from(known);
         known
     }
 
-    /// When those were sent that are lost now.
+    /// Counts the overdue datagrams as lost, and returns when they were sent.
     fn give_up(&mut self, now_secs: f64) -> Vec<f64> {
         let mut lost = Vec::new();
         while let Some(first) = self.sent_secs.first_entry()
@@ -135,26 +139,26 @@ impl Heard {
         let word = words.next();
         let numbers: Vec<f64> = words.filter_map(|word| word.parse().ok()).collect();
         match (word, numbers.as_slice()) {
-            (Some("r"), [at]) => {
+            (Some("r"), [time]) => {
                 if let Some(before) = self.answers_secs.back() {
-                    self.longest_gap_secs = self.longest_gap_secs.max(at - before);
+                    self.longest_gap_secs = self.longest_gap_secs.max(time - before);
                 }
-                self.answers_secs.push_back(*at);
+                self.answers_secs.push_back(*time);
                 self.answered += 1;
                 if self.answers_secs.len() > REMEMBERED {
                     self.answers_secs.pop_front();
                 }
             }
-            (Some("l"), [at]) => self.lost_secs.push(*at),
+            (Some("l"), [time]) => self.lost_secs.push(*time),
             (Some("end"), [sent, ..]) => self.sent = Some(*sent as u64),
             _ => {}
         }
     }
 
-    /// When the first answer came after that time.
+    /// Returns the time of the first reply after `secs`.
     pub fn first_after(&self, secs: f64) -> Option<f64> {
-        let place = self.answers_secs.partition_point(|at| *at <= secs);
-        self.answers_secs.get(place).copied()
+        let index = self.answers_secs.partition_point(|time| *time <= secs);
+        self.answers_secs.get(index).copied()
     }
 }
 

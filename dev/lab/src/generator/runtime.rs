@@ -8,8 +8,8 @@ use std::time::Duration;
 use crate::namespace::Namespace;
 use crate::program::own_program;
 
-/// No peer may keep us waiting longer.
-pub(super) const PATIENCE: Duration = Duration::from_secs(60);
+/// The longest time that a program waits for the other end.
+pub(super) const IO_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A command that runs one of the programs inside a namespace.
 pub fn command(namespace: &Namespace, arguments: &[&str]) -> Command {
@@ -28,9 +28,10 @@ pub(super) fn end_of_input() -> Receiver<()> {
     closed
 }
 
-/// Median and 99th percentile of at least one time, in microseconds.
+/// Formats the median and the 99th percentile in microseconds. `times` must not be empty.
 pub(super) fn percentiles(times: &mut [Duration]) -> String {
     times.sort_unstable();
-    let at = |share: f64| times[((times.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e6;
-    format!("{:.1} {:.1}", at(0.5), at(0.99))
+    let quantile_micros =
+        |share: f64| times[((times.len() - 1) as f64 * share) as usize].as_secs_f64() * 1e6;
+    format!("{:.1} {:.1}", quantile_micros(0.5), quantile_micros(0.99))
 }

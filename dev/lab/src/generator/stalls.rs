@@ -1,5 +1,5 @@
-//! Notes when a core stands still: what comes before everything else there sleeps for a moment, again and again, and
-//! wakes late.
+//! Detects stalls of a core: a process with the highest priority there sleeps briefly in a loop, and notes when it wakes
+//! late.
 
 use std::fmt::Write as _;
 use std::time::Duration;
@@ -7,19 +7,20 @@ use std::time::Duration;
 use crate::polling::{self, Stopwatch};
 
 const NAP: Duration = Duration::from_micros(200);
-/// Waking takes that long at most on a core that is there.
-const WAKING: Duration = Duration::from_micros(200);
+/// The longest wake-up latency of a core that is not stalled.
+const WAKE_LATENCY_MAX: Duration = Duration::from_micros(200);
 
-/// Looks on for a while. Returns the times, one to a line: beginning and length, in microseconds since 1970.
+/// Watches for `time`. Returns one line for each stall: its start since the Unix epoch and its length, in microseconds.
 pub(super) fn run(time: Duration) -> String {
     let mut stalls = String::new();
     let clock = Stopwatch::start();
     while clock.elapsed() < time {
-        let (from, nap) = (polling::since_1970(), Stopwatch::start());
+        let start = polling::since_1970();
+        let nap = Stopwatch::start();
         std::thread::sleep(NAP);
         let length = nap.elapsed();
-        if length > NAP + WAKING {
-            let _ = writeln!(stalls, "{} {}", from.as_micros(), length.as_micros());
+        if length > NAP + WAKE_LATENCY_MAX {
+            let _ = writeln!(stalls, "{} {}", start.as_micros(), length.as_micros());
         }
     }
     stalls

@@ -11,8 +11,8 @@ use crate::namespace::signal;
 use crate::polling::wait_until;
 
 impl Host {
-    /// Prepares it for a test, which is to see the same whatever modules this kernel has. The kernel's WireGuard is
-    /// tested in emulated machines.
+    /// Prepares it for a test. It uses userspace WireGuard, so that results do not depend on this kernel's modules. The
+    /// kernel's WireGuard is tested in emulated machines.
     pub(crate) fn for_test(mut self, password: Option<&str>) -> Self {
         for part in ["state", "run"] {
             std::fs::create_dir_all(self.path(part)).expect("the lab's directory is writable");
@@ -40,17 +40,20 @@ impl Host {
         }
     }
 
-    /// Ends the daemon the hard way, and only it.
+    /// Kills only the daemon, and returns its PID.
     pub fn kill_daemon(&self) -> i32 {
         let pid = self.daemon_pid().expect("a daemon runs");
         signal(pid, Signal::KILL);
         pid
     }
 
-    /// Ends every process on this host the hard way.
+    /// Kills every process on this host.
     pub fn kill_everything(&self) {
         let pids = self.namespace.pids();
-        pids.iter().for_each(|pid| signal(*pid, Signal::KILL));
+        for pid in &pids {
+            signal(*pid, Signal::KILL);
+        }
+
         if !std::thread::panicking() {
             wait_until("killed processes to be gone", || {
                 pids.iter().all(|pid| is_gone(*pid))
@@ -59,7 +62,7 @@ impl Host {
     }
 }
 
-/// Whether a process has ended and given back what it held; nobody may have asked for its status yet.
+/// Whether a process has exited and released its resources. A zombie counts as gone.
 fn is_gone(pid: i32) -> bool {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
     stat.rsplit(") ")

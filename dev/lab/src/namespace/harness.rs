@@ -32,18 +32,18 @@ impl Namespace {
     }
 }
 
-/// Sends a signal; a process that is gone already is fine. `STOP` is waited for: threads go on until one of them has heard it.
+/// Sends a signal; a process that is gone already is fine. `STOP` is waited for: threads keep running until one of them has handled it.
 pub fn signal(pid: i32, signal: Signal) {
     if let Some(pid) = Pid::from_raw(pid) {
-        // Ends in an error only if the process has ended by itself.
+        // This fails only if the process has already exited.
         let _ = kill_process(pid, signal);
     }
     if signal == Signal::STOP {
-        wait_until("all threads to stop", || !is_any_thread_going(pid));
+        wait_until("all threads to stop", || !is_any_thread_unstopped(pid));
     }
 }
 
-fn is_any_thread_going(pid: i32) -> bool {
+fn is_any_thread_unstopped(pid: i32) -> bool {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task"));
     threads.into_iter().flatten().flatten().any(|thread| {
         let status = std::fs::read_to_string(thread.path().join("status")).unwrap_or_default();
@@ -57,12 +57,12 @@ fn is_any_thread_going(pid: i32) -> bool {
 /// Removes what test programs that were killed have left behind, once per test program.
 pub(crate) fn sweep_once() {
     SWEEP.call_once(|| {
-        let mut left = netns::list(PREFIX);
-        left.retain(|name| {
+        let mut leftovers = netns::list(PREFIX);
+        leftovers.retain(|name| {
             let owner = name[PREFIX.len()..].split('-').next();
             owner.is_some_and(|pid| !Path::new("/proc").join(pid).exists())
         });
         // Another test program may be sweeping too.
-        let _ = netns::remove(&left);
+        let _ = netns::remove(&leftovers);
     });
 }

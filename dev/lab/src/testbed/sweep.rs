@@ -1,7 +1,7 @@
 //! Removes a testbed, at whatever moment it was stopped: processes, mounts, namespaces and files.
 //!
-//! It goes by what it finds, not by what was done. Engines are asked to end and given time, because only
-//! they know all they have made outside of the testbed; what they leave all the same is removed after them.
+//! It acts on what it finds, not on a record of what was done. Docker Engines get time to shut down, because only they
+//! know all that they have created outside the testbed. Anything that they leave behind is removed afterwards.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,50 +15,63 @@ use crate::testbed::{self, claim};
 
 const NAMESPACES: &str = "/run/netns";
 const CONTROL_GROUPS: &str = "/sys/fs/cgroup";
-/// Where the processes between an engine and its containers listen, whatever the engine was told.
+/// Where containerd's shims listen, regardless of the engine's flags.
 const SHIM_SOCKETS: &str = "/run/containerd/s/";
 /// How long an engine may take to end by itself, and anything to die.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
+/// The number of hexadecimal digits in a container's id.
+const CONTAINER_ID_LENGTH: usize = 64;
 
 /// Removes the testbed, and what is left of the process `group` that used it.
 pub fn sweep(testbed: &str, group: Option<u32>) -> Outcome<()> {
     let directory = testbed::directory(testbed);
-    // Made if it is not there, or somebody could put a link in its place while we are at work.
+    // If the directory were missing, another user could put a symbolic link in its place during the sweep.
     claim(&directory)?;
+
     let is_engine = |process: &Process| process.is_engine_in(&directory);
-    // First those who make things, so that nothing comes after it was looked for.
+    // Kill the processes that create things first, so that nothing appears after the search for it.
     kill_all(|process| Some(process.group) == group && !is_engine(process))?;
+
     let prefix = format!("{testbed}-");
     let mut namespaces = entries(Path::new(NAMESPACES));
     namespaces.retain(|path| name(path).starts_with(&prefix));
     let networks: Vec<_> = namespaces.iter().filter_map(identity).collect();
-    let is_inside = |process: &Process| process.network.is_some_and(|own| networks.contains(&own));
+    let is_inside = |process: &Process| {
+        process
+            .network
+            .is_some_and(|network| networks.contains(&network))
+    };
 
     let mut remains = Remains::default();
     signal("TERM", is_engine);
-    // One that does not end is killed with the rest.
-    let _ = try_for("the end of the engines", PATIENCE, || {
-        remains.note(&directory, is_engine);
-        // It would wait ten seconds for each container that ignores it.
+    // An engine that does not exit is killed with the rest.
+    let _ = try_for("the end of the engines", TIMEOUT, || {
+        remains.record(&directory, is_engine);
+        // The engine would wait ten seconds for each container that ignores SIGTERM.
         signal("KILL", |process| remains.contains(process));
-        none(&processes(is_engine))
+        ensure_none(&processes(is_engine))
     });
-    remains.note(&directory, is_inside);
+    remains.record(&directory, is_inside);
     kill_all(|process| is_engine(process) || is_inside(process) || remains.contains(process))?;
 
     remains.remove();
-    let mut errors = Vec::new();
     for mount in mounts_below(&directory) {
-        // It may have gone with another; if it stays, so does the directory, which is said.
+        // It may have been unmounted with another. If it stays, removing the directory fails and reports that.
         let _ = output(command("umount").arg("--lazy").arg(mount));
     }
+
+    let mut errors = Vec::new();
     for namespace in &namespaces {
-        errors.extend(output(command("ip").args(["netns", "delete", &name(namespace)])).err());
+        if let Err(error) = output(command("ip").args(["netns", "delete", &name(namespace)])) {
+            errors.push(error);
+        }
     }
-    if directory.exists() {
-        let removed = fs::remove_dir_all(&directory);
-        errors.extend((removed.err()).map(|error| format!("{}: {error}", directory.display())));
+    if directory.exists()
+        && let Err(error) = fs::remove_dir_all(&directory)
+    {
+        errors.push(format!("{}: {error}", directory.display()));
     }
+
     if errors.is_empty() {
         Ok(())
     } else {
@@ -69,19 +82,21 @@ pub fn sweep(testbed: &str, group: Option<u32>) -> Outcome<()> {
 /// What engines have outside of the testbed's namespaces and directory.
 #[derive(Default)]
 struct Remains {
-    /// Ids of containers, after which their control groups are called.
+    /// The ids of containers, which are also the names of their control groups.
     containers: BTreeSet<String>,
     sockets: BTreeSet<String>,
 }
 
 impl Remains {
-    /// Adds the containers there are, and the sockets in the networks of some processes.
-    fn note(&mut self, directory: &Path, is_ours: impl Fn(&Process) -> bool) {
+    /// Records the existing containers, and the shim sockets in the network namespaces of the selected processes.
+    fn record(&mut self, directory: &Path, is_ours: impl Fn(&Process) -> bool) {
         for host in entries(directory) {
             let containers = entries(&host.join("docker/data/containers"));
             let ids = containers.iter().map(|path| name(path));
-            self.containers.extend(ids.filter(|id| id.len() == 64));
+            self.containers
+                .extend(ids.filter(|id| id.len() == CONTAINER_ID_LENGTH));
         }
+
         // An engine that is just being started is still in the machine's own network.
         let machine = identity("/proc/self/ns/net");
         for process in processes(|process| is_ours(process) && process.network != machine) {
@@ -94,14 +109,17 @@ impl Remains {
     }
 
     fn contains(&self, process: &Process) -> bool {
-        (self.containers.iter()).any(|id| process.control_groups.contains(id))
+        self.containers
+            .iter()
+            .any(|id| process.control_groups.contains(id))
     }
 
-    /// Usually the engines have left none of it.
+    /// Removes the sockets and control groups. Usually the engines have already done so.
     fn remove(&self) {
         for socket in &self.sockets {
             let _ = fs::remove_file(socket);
         }
+
         let mut hierarchies = entries(Path::new(CONTROL_GROUPS));
         hierarchies.push(PathBuf::from(CONTROL_GROUPS));
         for hierarchy in hierarchies {
@@ -117,7 +135,7 @@ struct Process {
     id: u32,
     group: u32,
     network: Option<(u64, u64)>,
-    /// Its arguments, each ended by a zero.
+    /// Its arguments, each terminated by a NUL byte.
     command: String,
     control_groups: String,
 }
@@ -126,6 +144,8 @@ impl Process {
     fn read(path: &Path) -> Option<Self> {
         let id = name(path).parse().ok()?;
         let file = |name: &str| Some(text(&fs::read(path.join(name)).ok()?));
+
+        // After the command name come the state, the parent's PID and the process group.
         let status = file("stat")?;
         let mut fields = status.rsplit_once(") ")?.1.split(' ');
         let is_dead = matches!(fields.next()?, "Z" | "X");
@@ -151,7 +171,7 @@ fn processes(is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
     all.filter(is_wanted).collect()
 }
 
-/// Sends a signal, and returns to whom.
+/// Sends a signal to the selected processes, and returns them.
 fn signal(signal: &str, is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
     let found = processes(is_wanted);
     let ids: Vec<u32> = found.iter().map(|process| process.id).collect();
@@ -160,21 +180,24 @@ fn signal(signal: &str, is_wanted: impl Fn(&Process) -> bool) -> Vec<Process> {
 }
 
 fn kill_all(is_wanted: impl Fn(&Process) -> bool) -> Outcome<()> {
-    try_for("the end of all processes", PATIENCE, || {
-        none(&signal("KILL", &is_wanted))
+    try_for("the end of all processes", TIMEOUT, || {
+        ensure_none(&signal("KILL", &is_wanted))
     })
 }
 
-fn none(processes: &[Process]) -> Outcome<()> {
-    let first = processes.first();
-    first.map_or(Ok(()), |process| Err(format!("{} lives", process.id)))
+fn ensure_none(processes: &[Process]) -> Outcome<()> {
+    match processes.first() {
+        Some(process) => Err(format!("{} lives", process.id)),
+        None => Ok(()),
+    }
 }
 
-/// Innermost first.
+/// Returns the mount points below a directory, innermost first.
 fn mounts_below(directory: &Path) -> Vec<PathBuf> {
     let Ok(directory) = directory.canonicalize() else {
         return Vec::new();
     };
+
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     let points = mounts
         .lines()
