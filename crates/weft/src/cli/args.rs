@@ -118,7 +118,7 @@ Examples:
   weft config check                  /etc/weft/weft.toml
   weft config check new.toml";
 const SETUP_CNI: &str = "\
-The plugins are a copy of this program, so run the command again after an upgrade. An existing
+The plugins are a copy of this program, which 'weft upgrade' keeps current. An existing
 10-weave.conflist is kept. The daemon need not be running.";
 const KUBE_EXAMPLES: &str = "\
 Examples:
@@ -344,6 +344,11 @@ pub(crate) struct WgArgs {
     pub(crate) interface: String,
 }
 
+/// Where runtimes usually look for CNI plugins.
+pub(crate) const CNI_BIN_DIR: &str = "/opt/cni/bin";
+/// The variable that names another directory, as in Weave Net.
+pub(crate) const CNI_BIN_DIR_VARIABLE: &str = "WEAVE_CNI_PLUGIN_DIR";
+
 /// Arguments of `setup-cni`.
 #[derive(Args)]
 pub(crate) struct SetupCniArgs {
@@ -351,8 +356,8 @@ pub(crate) struct SetupCniArgs {
     #[arg(
         long,
         value_name = "DIR",
-        env = "WEAVE_CNI_PLUGIN_DIR",
-        default_value = "/opt/cni/bin"
+        env = CNI_BIN_DIR_VARIABLE,
+        default_value = CNI_BIN_DIR
     )]
     pub(crate) bin_dir: PathBuf,
     /// Directory in which the runtime looks for network configurations.
@@ -361,6 +366,9 @@ pub(crate) struct SetupCniArgs {
     /// Whether a container can reach itself through a published port or a Service [default: true].
     #[arg(long, value_name = "BOOL", env = "HAIRPIN_MODE", value_parser = BoolishValueParser::new())]
     pub(crate) hairpin_mode: Option<bool>,
+    /// Remove the plugins and their configuration, even if it was edited.
+    #[arg(long)]
+    pub(crate) remove: bool,
 }
 
 /// Words of `config`.

@@ -20,6 +20,7 @@ use crate::base::variables::{run_dir, state_dir};
 use crate::base::{hints, prompt};
 use crate::cli::args::ReloadArgs;
 use crate::client::Client;
+use crate::plugin::install::refresh_plugin;
 use passphrase::{FileReport, describe_round};
 
 /// The flags and peers of a daemon, by name.
@@ -37,6 +38,14 @@ pub(crate) fn upgrade(client: &Client) -> Outcome {
     );
 
     hand_over(client, Some(&program))?;
+
+    // Only now, because a plugin may need what an older daemon lacks.
+    if let Err(error) = refresh_plugin() {
+        hints::warn([format!(
+            "the CNI plugin is not upgraded: {error:#}; run '{} setup-cni'",
+            client.program
+        )]);
+    }
 
     let mut done = match before.as_ref().filter(|before| before.version != version) {
         Some(before) => format!(

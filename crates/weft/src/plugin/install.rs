@@ -6,6 +6,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use anyhow::Context;
+use daemon::lifecycle::kubernetes::CniFiles;
 use plugins::INPUT_BYTES_MAX;
 use plugins::cni::conflist::Chained;
 use plugins::cni::{WEAVE_IPAM, WEAVE_NET, WEFT_CNI, conflist};
@@ -13,9 +14,11 @@ use serde::Serialize;
 use wire::quote::printable;
 
 use super::files::{copy_program, create_directory, replace, write};
+use super::uninstall::Directories;
 use super::{delegate, reference};
 use crate::base::error::Outcome;
-use crate::cli::args::SetupCniArgs;
+use crate::base::variables::has_usual_directories;
+use crate::cli::args::{CNI_BIN_DIR, CNI_BIN_DIR_VARIABLE, SetupCniArgs};
 use crate::client::Client;
 
 /// The name of the configuration, as in Weave Net.
@@ -39,6 +42,10 @@ pub(crate) struct Installed {
 
 /// Runs `setup-cni`.
 pub(crate) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Outcome {
+    if args.remove {
+        return remove_cni(client, args);
+    }
+
     let installed = install(
         &args.bin_dir,
         &args.conf_dir,
@@ -64,6 +71,54 @@ pub(crate) fn setup_cni(client: &Client, args: &SetupCniArgs) -> Outcome {
         "installed {WEFT_CNI}, {WEAVE_NET} and {WEAVE_IPAM} in {directory}\n{verb} {configuration}\n"
     );
     client.say(&installed, &text)
+}
+
+/// Runs `setup-cni --remove`.
+fn remove_cni(client: &Client, args: &SetupCniArgs) -> Outcome {
+    let files = Directories {
+        bin_dir: args.bin_dir.clone(),
+        conf_dir: args.conf_dir.clone(),
+    };
+    let configuration = args.conf_dir.join(CONFLIST);
+    let has_configuration = configuration.exists();
+    let directory = args.bin_dir.display();
+    let configuration = configuration.display();
+
+    // Without Weft's plugin, a configuration of that name may be Weave Net's.
+    let is_installed = files.is_installed();
+    if is_installed {
+        files.uninstall()?;
+    }
+
+    let text = match (is_installed, has_configuration) {
+        (true, true) => {
+            format!("removed Weft's plugins from {directory}\nremoved {configuration}\n")
+        }
+        (true, false) => {
+            format!("removed Weft's plugins from {directory}\nfound no {configuration}\n")
+        }
+        (false, true) => format!(
+            "nothing to remove: {directory} has no {WEFT_CNI}\nkept {configuration}: delete it unless Weave Net uses it\n"
+        ),
+        (false, false) => format!("nothing to remove: {directory} has no {WEFT_CNI}\n"),
+    };
+    client.say(&serde_json::json!({ "removed": is_installed }), &text)
+}
+
+/// Replaces the copy of the program that `setup-cni` made, if there is one, by this program.
+pub(crate) fn refresh_plugin() -> anyhow::Result<()> {
+    let bin_dir = match std::env::var_os(CNI_BIN_DIR_VARIABLE) {
+        Some(directory) if !directory.is_empty() => PathBuf::from(directory),
+        _ if has_usual_directories() => PathBuf::from(CNI_BIN_DIR),
+        // The usual directory belongs to the machine's main daemon.
+        _ => return Ok(()),
+    };
+
+    let plugin = bin_dir.join(WEFT_CNI);
+    if fs::symlink_metadata(&plugin).is_ok_and(|file| file.is_file()) {
+        copy_program(Path::new("/proc/self/exe"), &plugin).with_context(|| failed(&bin_dir))?;
+    }
+    Ok(())
 }
 
 /// Installs the plugins and then the configuration.

@@ -1,4 +1,4 @@
-//! Removes Weft's CNI files from a Kubernetes node.
+//! Removes Weft's CNI files from a host or a Kubernetes node.
 //!
 //! A runtime cannot delete a pod while it has no configuration. So while pods remain, a placeholder takes the place of Weft's.
 //! It needs none of Weft's programs, starts no pod, and sorts after the configuration of any other network.

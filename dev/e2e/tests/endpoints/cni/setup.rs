@@ -92,3 +92,63 @@ fn setup_replaces_weave_nets_files_by_renaming_and_keeps_the_configuration() {
         (before, edited)
     );
 }
+
+#[test]
+#[ignore = "needs root"]
+fn an_upgrade_replaces_an_installed_plugin_and_installs_none() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    let bin = host.path("bin");
+    let plugin = bin.join("weft-cni");
+    let upgrade = || {
+        host.shell(&format!("WEAVE_CNI_PLUGIN_DIR={bin:?} weft upgrade"))
+            .ok()
+    };
+    fs::create_dir(&bin).unwrap();
+    host.launch(&[]);
+
+    upgrade();
+    assert_eq!(fs::read_dir(&bin).unwrap().count(), 0);
+
+    fs::write(&plugin, "an older release").unwrap();
+    upgrade();
+    let versions = host.shell(&format!("CNI_COMMAND=VERSION {plugin:?}"));
+    assert!(versions.ok().contains("1.1.0"));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn removal_takes_only_wefts_files() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    let bin = host.path("bin");
+    let conf = host.path("net.d");
+    let setup = |flag: &str| {
+        host.shell(&format!(
+            "weft setup-cni {flag} --bin-dir {bin:?} --conf-dir {conf:?}"
+        ))
+        .ok()
+    };
+    let files = || {
+        host.shell(&format!("ls -A {bin:?} {conf:?} | grep -v '^/\\|^$'"))
+            .ok()
+    };
+    host.shell(&format!(
+        r#"mkdir {bin:?} {conf:?}; cd {bin:?}; touch loopback weave-net
+        cd {conf:?}; touch 05-other.conf; echo '{{"plugins": [{{"type": "weave-net"}}]}}' >10-weave.conflist"#
+    ))
+    .ok();
+
+    // These are Weave Net's files.
+    let before = files();
+    assert!(setup("--remove").starts_with("nothing to remove"));
+    assert_eq!(files(), before);
+
+    setup("");
+    assert!(setup("--remove").starts_with("removed"));
+    assert_eq!(files(), "loopback\n05-other.conf\n");
+
+    setup("");
+    fs::remove_file(conf.join("10-weave.conflist")).unwrap();
+    assert!(setup("--remove").contains("found no"));
+}
