@@ -33,6 +33,10 @@ cp -aT "%{weft_files}" "%{buildroot}"
 if [ -d /run/systemd/system ]; then
 	systemctl --system daemon-reload || true
 fi
+# NetworkManager must learn that Weft's interfaces are not its own.
+if [ -d /run/NetworkManager ]; then
+	nmcli general reload conf >/dev/null 2>&1 || true
+fi
 if [ -S /run/weft/weft.sock ]; then
 	/usr/bin/weft upgrade || echo "weft: the new version is installed, but the daemon still runs the old one" >&2
 fi
@@ -58,6 +62,7 @@ fi
 /usr/lib/firewalld/services/weft.xml
 /usr/lib/systemd/network/05-weft.network
 /usr/lib/systemd/system/weft*
+/usr/libexec/netavark/weft
 /usr/share/bash-completion/completions/weft
 /usr/share/fish/vendor_completions.d/weft.fish
 /usr/share/zsh/site-functions/_weft

@@ -38,6 +38,8 @@ fn node(host: &Host, has_containerd: bool, has_podman: bool) -> Option<Node> {
     }
     if let Some(bundle) = podman {
         node.install_podman(&bundle).expect("Podman is installed");
+        // The node has no package, so the plugin is linked as for the archive.
+        node.run(r#"mkdir -p /usr/local/libexec/netavark; ln -sf "$(command -v weft)" /usr/local/libexec/netavark/weft"#);
         node.run(&format!("podman load -i {archive:?}"));
     }
     Some(node)
@@ -54,7 +56,7 @@ fn podman_guide() -> Guide {
         .only(|it| it != "Start containers at boot")
 }
 
-/// Installs the plugin and creates the network `weave`, as the guide does.
+/// Creates the network `weave`, as the guide does.
 pub(crate) fn create_podman_network(node: &Node) {
     let title = "Create the network";
     node.run(&podman_guide().only(|heading| heading == title).take(title));

@@ -1,6 +1,7 @@
 //! The files that the Debian and the RPM package install: units, settings for other services, completions and the manual.
 
 use std::fs;
+use std::os::unix::fs::symlink;
 
 use lab::Outcome;
 use lab::cargo::workspace_root;
@@ -60,6 +61,11 @@ pub(crate) fn files(core: &Tree, origin: &Origin) -> Outcome<Tree> {
     for (words, name) in GENERATED {
         tree.write(name, weft(&words)?)?;
     }
+
+    // Podman looks for its network plugins here.
+    let podman_plugin = tree.place("usr/libexec/netavark/weft")?;
+    about(&podman_plugin, symlink("../../bin/weft", &podman_plugin))?;
+
     let overview = weft(&["man"])?;
     tree.write_compressed("usr/share/man/man1/weft.1", &overview)?;
     for verb in overview

@@ -31,6 +31,7 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     bring_packages(&machine.home());
     machine.boot();
     start_docker(&machine);
+    machine.run("systemctl start NetworkManager; nmcli general status");
     machine.run(&install.take("Debian package"));
     assert_eq!(
         machine.run("systemd-analyze verify weft.service weft-plugin.socket 2>&1"),
@@ -39,7 +40,10 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     machine.run("! systemctl is-active weft && test -s /usr/share/man/man1/weft-takeover.1.gz");
     machine.run("! systemctl start weft");
     // Without a passphrase there is the fast datapath.
-    machine.run("install -D /dev/null /etc/weft/weft.toml; systemctl start weft; weft status | grep udp=6783,6784; weft reset; rm /etc/weft/weft.toml");
+    machine.run("install -D /dev/null /etc/weft/weft.toml; systemctl start weft; weft status | grep udp=6783,6784; weft expose");
+    // NetworkManager was running before the package brought its configuration.
+    machine.wait("nmcli -t -f device,state device | grep -x weave:unmanaged");
+    machine.run("systemctl stop NetworkManager; weft reset; rm /etc/weft/weft.toml");
     for heading in ["Start at boot", "Ports and firewall", "Capabilities"] {
         machine.run(&guide.take(heading));
     }
