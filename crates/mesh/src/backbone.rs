@@ -27,10 +27,10 @@ fn position(ring: usize, name: PeerName) -> u64 {
 }
 
 /// Returns the distance of two peers on the hash ring where they are closest.
-fn distance(one: PeerName, other: PeerName) -> u64 {
+fn distance(first: PeerName, second: PeerName) -> u64 {
     let on = |ring| {
-        position(ring, one)
-            .wrapping_sub(position(ring, other))
+        position(ring, first)
+            .wrapping_sub(position(ring, second))
             .cast_signed()
             .unsigned_abs()
     };
@@ -75,6 +75,7 @@ impl HashRings {
                 .map(|(_, name)| *name)
                 .filter(|name| *name != us);
             wanted.extend(others.next_back());
+
             let successor = others.next();
             let substitutes = others
                 .filter(|name| view.is_dialled(*name))
@@ -86,6 +87,7 @@ impl HashRings {
                 }
             }
         }
+
         let mut hopeful = wanted
             .iter()
             .filter(|peer| !view.has_failed(**peer))
@@ -131,19 +133,20 @@ pub(crate) struct SpanningForest {
 impl SpanningForest {
     /// Builds the forest. `links` are pairs of indexes into the sorted `names`, each with the lower index first.
     pub(crate) fn new(names: &[PeerName], links: impl Iterator<Item = (usize, usize)>) -> Self {
-        let mut links = Vec::from_iter(
-            links.map(|(one, other)| (distance(names[one], names[other]), one, other)),
-        );
+        let mut links =
+            Vec::from_iter(links.map(|(from, to)| (distance(names[from], names[to]), from, to)));
         links.sort_unstable();
+
         let mut forest = Self {
             parents: (0..names.len()).collect(),
             links: Vec::new(),
         };
-        for (_, one, other) in links {
-            let roots = (forest.root(one), forest.root(other));
-            if roots.0 != roots.1 {
-                forest.parents[roots.0] = roots.1;
-                forest.links.push((one, other));
+        for (_, from, to) in links {
+            let from_root = forest.root(from);
+            let to_root = forest.root(to);
+            if from_root != to_root {
+                forest.parents[from_root] = to_root;
+                forest.links.push((from, to));
             }
         }
         forest.links.sort_unstable();
@@ -151,11 +154,11 @@ impl SpanningForest {
     }
 
     /// Returns whether a link between two peers is in the forest, or would join two of its trees.
-    pub(crate) fn needs_link(&mut self, one: usize, other: usize) -> bool {
-        self.root(one) != self.root(other)
+    pub(crate) fn needs_link(&mut self, from: usize, to: usize) -> bool {
+        self.root(from) != self.root(to)
             || self
                 .links
-                .binary_search(&(one.min(other), one.max(other)))
+                .binary_search(&(from.min(to), from.max(to)))
                 .is_ok()
     }
 

@@ -107,7 +107,7 @@ impl MeshConfig {
     pub(crate) fn credentials(&self, is_secondary: bool) -> Option<&Credentials> {
         let secondary = self.secondary.as_ref().filter(|_| is_secondary);
         secondary
-            .map(|it| &it.credentials)
+            .map(|secondary| &secondary.credentials)
             .or(self.password.as_ref())
     }
 
@@ -115,7 +115,7 @@ impl MeshConfig {
     pub(crate) fn is_secondary(&self, id: &str) -> Option<bool> {
         let is_meant = |is_secondary: &bool| {
             self.credentials(*is_secondary)
-                .is_some_and(|it| *it.id == *id)
+                .is_some_and(|credentials| *credentials.id == *id)
         };
         [false, true].into_iter().find(is_meant)
     }

@@ -182,6 +182,7 @@ impl DialScheduler {
         if !matches!(reason, CloseReason::SelfConnection | CloseReason::Unused) {
             self.terminations += 1;
         }
+
         if !link.is_outbound() {
             let address = SocketAddr::new(remote.ip(), self.port);
             if let CloseReason::Stale(name) = reason {
@@ -192,10 +193,11 @@ impl DialScheduler {
                     .targets
                     .entry(address)
                     .or_insert_with(|| DialTarget::new(now));
-                target.due = target.due.map(|it| it.max(now + REDIAL_GRACE));
+                target.due = target.due.map(|due| due.max(now + REDIAL_GRACE));
             }
             return;
         }
+
         if let CloseReason::PassphraseRemoved(_) = reason {
             // A link from a handover has no target.
             let target = self
@@ -204,15 +206,18 @@ impl DialScheduler {
                 .or_insert_with(|| DialTarget::new(now));
             target.fast_retry_until = Some(now + FAST_RETRY_FOR);
         }
+
         let Some(target) = self.targets.get_mut(&remote) else {
             return;
         };
         let lasted = |least| target.due.is_some_and(|due| now > due + least);
-        let (was_good, was_worth) = (lasted(GOOD_AFTER), lasted(WORTH_AFTER));
+        let was_good = lasted(GOOD_AFTER);
+        let was_worth = lasted(WORTH_AFTER);
         if target.state == State::Connected && was_worth && reason != CloseReason::ConnLimit {
             target.fast_retry_until = Some(now + FAST_RETRY_FOR);
             target.interval = INTERVAL_MIN;
         }
+
         target.state = State::Waiting;
         target.error = Some(error.into());
         match reason {
@@ -221,7 +226,7 @@ impl DialScheduler {
             CloseReason::NameCollision => target.due = Some(now + COLLISION_INTERVAL),
             CloseReason::Stale(name) | CloseReason::PassphraseRemoved(name) => {
                 target.retry_now(now);
-                // Gossip that told of it may be gone with the link.
+                // The topology entries that gave us this address may be removed with the link.
                 self.dial_once_at(remote, ExpectedPeer::KnownOr(name), now);
             }
             CloseReason::Ordinary if was_good => target.retry_now(now),
@@ -232,7 +237,8 @@ impl DialScheduler {
     /// Records that an address accepted the TCP connection, which postpones dialling the peer's next address.
     pub(crate) fn attempt_answered(&mut self, address: SocketAddr, now: Instant) {
         if let Some(target) = self.targets.get_mut(&address) {
-            (target.tried_at, target.is_answered) = (Some(now), true);
+            target.tried_at = Some(now);
+            target.is_answered = true;
         }
     }
 

@@ -373,14 +373,16 @@ impl Link {
 
     /// Returns when the link times out or needs a heartbeat, whichever is first.
     pub(crate) fn next_deadline(&self) -> Instant {
-        let timers = self.ready().map(|it| [Some(it.heartbeat_at), it.redial_at]);
+        let timers = self
+            .ready()
+            .map(|ready| [Some(ready.heartbeat_at), ready.redial_at]);
         let timers = timers.into_iter().flatten().flatten();
         timers.fold(self.deadline, Instant::min)
     }
 
     /// Returns what is known of the peer's response on a link without a working tunnel.
     pub(crate) fn silence(&self) -> Option<Silence> {
-        let ready = self.ready().filter(|it| !it.has_tunnel)?;
+        let ready = self.ready().filter(|ready| !ready.has_tunnel)?;
         let heard_at = self.deadline.checked_sub(READ_DEADLINE)?;
         let failed_at = ready.tunnel_failed_at.filter(|at| heard_at < *at);
         // A Weft peer was asked for a reply when the tunnel failed. Weave Net only sends its heartbeats.

@@ -100,16 +100,19 @@ impl Mesh {
             (1..=versions.max).contains(&versions.min) && versions.max <= 3,
             "versions are 1, 2, and with a password 3"
         );
-        let mut first = StdRng::from_seed(seed);
-        let uid = first.random_range(1..=u64::MAX);
-        let drawn = first.random_range(0..SHORT_IDS);
+
+        let mut seed_rng = StdRng::from_seed(seed);
+        let uid = seed_rng.random_range(1..=u64::MAX);
+        let drawn = seed_rng.random_range(0..SHORT_IDS);
         let short_id = config
             .short_id
             .or(config.stored_short_id)
             .filter(|id| *id < SHORT_IDS);
         let short_id = short_id.unwrap_or(drawn);
-        let keys = KeySource::seeded_by(&mut first);
-        let mut rng = StdRng::from_rng(&mut first);
+
+        let keys = KeySource::seeded_by(&mut seed_rng);
+        let mut rng = StdRng::from_rng(&mut seed_rng);
+
         let peers = PeerTable::new(config.name, &config.nickname, uid, short_id);
         let mut scheduler = DialScheduler::new(config.port, config.discovery, config.attempts_max);
         scheduler.dial_once(&config.former_neighbours, now);
@@ -244,12 +247,12 @@ impl Mesh {
 
     /// Returns the lowest-named peer that has established connections to both us and `peer`. Routes prefer that one.
     pub fn first_common_neighbour(&self, peer: PeerName) -> Option<PeerName> {
-        let lists = |one: PeerName, other: PeerName| {
-            let entry = self.topology.peers.get(one);
-            let adjacency = entry.and_then(|entry| entry.adjacencies.get(&other));
+        let lists = |from: PeerName, to: PeerName| {
+            let entry = self.topology.peers.get(from);
+            let adjacency = entry.and_then(|entry| entry.adjacencies.get(&to));
             adjacency.is_some_and(|adjacency| adjacency.established)
         };
-        let are_linked = |one, other| lists(one, other) && lists(other, one);
+        let are_linked = |first, second| lists(first, second) && lists(second, first);
         let mut neighbours = self.table.connections().map(|(name, _)| name);
         neighbours.find(|relay| are_linked(self.config.name, *relay) && are_linked(*relay, peer))
     }
@@ -258,7 +261,11 @@ impl Mesh {
     /// along in the stream than we are. This host may have been suspended, so it redials the peer at once, whichever
     /// end had dialled, and sends a heartbeat on all other connections to test them.
     pub fn handle_link_stale(&mut self, link: LinkId, error: &str, now: Instant) {
-        let Some(connection) = self.table.find_ready(link).filter(|it| it.is_connection) else {
+        let Some(connection) = self
+            .table
+            .find_ready(link)
+            .filter(|ready| ready.is_connection)
+        else {
             return self.handle_link_closed(link, error, now);
         };
         let reason = CloseReason::Stale(connection.remote());
@@ -306,7 +313,8 @@ impl Mesh {
             self.config.password.is_some(),
             "encryption is not turned on at run time"
         );
-        (self.config.password, self.config.secondary) = (Some(primary), secondary);
+        self.config.password = Some(primary);
+        self.config.secondary = secondary;
         let outdated = self.links().end_outdated(now);
         self.rotation().start_epoch(now);
         self.settle(now);
@@ -329,14 +337,14 @@ impl Mesh {
     /// Records the source address of a connection's sleeve (UDP tunnel) datagrams. It is passed on when this peer acts
     /// as the rendezvous for NAT traversal between two others.
     pub fn note_udp_address(&mut self, link: LinkId, address: Option<SocketAddr>) {
-        if let Some(ready) = self.table.get_mut(link).and_then(|it| it.ready_mut()) {
+        if let Some(ready) = self.table.get_mut(link).and_then(|link| link.ready_mut()) {
             ready.udp_address = address;
         }
     }
 
     /// Records when a datagram last arrived from the peer of a connection.
     pub fn note_datagram(&mut self, link: LinkId, at: Option<Instant>) {
-        if let Some(ready) = self.table.get_mut(link).and_then(|it| it.ready_mut()) {
+        if let Some(ready) = self.table.get_mut(link).and_then(|link| link.ready_mut()) {
             ready.datagram_at = at;
         }
     }
@@ -351,7 +359,7 @@ impl Mesh {
     /// Returns whether a link is a connection whose tunnels work.
     pub fn is_established(&self, link: LinkId) -> bool {
         let ready = self.table.find_ready(link);
-        ready.is_some_and(|it| it.is_established)
+        ready.is_some_and(|ready| ready.is_established)
     }
 
     /// Returns a link's label for log lines: `->[10.0.0.1:6783|02:00:00:00:0a:01(alpha)]`. It is empty for a closed
@@ -391,8 +399,8 @@ impl Mesh {
     /// Returns how many neighbours may receive a channel's gossip.
     pub fn recipient_count(&self, channel: &str) -> usize {
         let connections = self.table.listed();
-        let hear = connections.filter(|(_, id)| self.table.may_receive(*id, channel));
-        hear.count()
+        let recipients = connections.filter(|(_, id)| self.table.may_receive(*id, channel));
+        recipients.count()
     }
 
     /// Supplies a channel's state in response to `ChannelStateWanted`. With `None`, nothing is sent.
@@ -497,9 +505,10 @@ impl Mesh {
         }
     }
 
-    /// Does what is due.
+    /// Runs the work of one timer.
     fn perform(&mut self, timer: TimerKind, now: Instant) {
-        let (rng, outputs) = (&mut self.rng, &mut self.outputs);
+        let rng = &mut self.rng;
+        let outputs = &mut self.outputs;
         match timer {
             TimerKind::Links => self.links().tend(now),
             TimerKind::StaleProbe => self.stale_probe.probe_next(&mut self.table, now, outputs),
@@ -533,6 +542,7 @@ impl Mesh {
     fn calculate_routes(&mut self, now: Instant) {
         self.topology
             .calculate_routes(self.table.confirmed(), &mut self.outputs);
+
         let routes = self.topology.established().unicast();
         let cut_off = self.table.connections().filter(|(peer, link)| {
             self.table.ready(*link).is_detoured && !routes.contains_key(peer)
@@ -551,7 +561,7 @@ impl Mesh {
         }
     }
 
-    /// Takes every message that is complete from a link.
+    /// Processes every complete message that a link has received.
     fn receive_all(&mut self, id: LinkId, now: Instant) {
         while let Some(link) = self.table.get_mut(id) {
             let error = match link.next_message(now) {
@@ -574,7 +584,7 @@ impl Mesh {
         }
     }
 
-    /// A message arrived.
+    /// Dispatches one received message.
     fn receive(
         &mut self,
         id: LinkId,
@@ -646,6 +656,7 @@ impl Mesh {
         while let Some((link, progress)) = self.links().conclude_check(now) {
             self.follow_progress(link, progress, now);
         }
+
         let has_reached_peer = || {
             let mut links = self
                 .table
@@ -654,12 +665,15 @@ impl Mesh {
             links.any(|(id, link)| id.is_outbound() || link.ready().is_some())
         };
         self.claim.update_pause(has_reached_peer, now);
+
         self.links().check_newer_own_entry(now);
         self.stale_probe.follow(&self.table, now);
         self.rotation.follow(&self.table, now);
+
         if self.dials.take_stale() {
             self.links().dial(now);
         }
+
         if std::mem::take(&mut self.topology.has_new_claim) {
             for (_, link) in Vec::from_iter(self.table.listed()) {
                 self.gossip().send_own_entry(link);

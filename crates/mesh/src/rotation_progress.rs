@@ -61,17 +61,19 @@ impl Reports {
             (
                 name,
                 nickname,
-                self.by_peer.get(&(name, uid)).map(|it| &it.0),
+                self.by_peer.get(&(name, uid)).map(|(report, _)| report),
             )
         });
         let peers = Vec::from_iter(peers);
-        let reports = Vec::from_iter(peers.iter().filter_map(|it| it.2));
+
+        let reports = Vec::from_iter(peers.iter().filter_map(|(_, _, report)| *report));
         let pair = old_and_new(&reports)?;
         // Labels differ too where no chain of neighbours has compared them, which is no fault.
-        let has_mismatch = reports.iter().any(|it| it.has_mismatch);
+        let has_mismatch = reports.iter().any(|report| report.has_mismatch);
+
         let judge = |(name, nickname, report): &(PeerName, &str, Option<&Report>)| {
-            let stage = report.map_or(RotationStage::Unreported, |it| {
-                stage(it, pair, has_mismatch)
+            let stage = report.map_or(RotationStage::Unreported, |report| {
+                stage(report, pair, has_mismatch)
             });
             (*name, wire::quote::printable(nickname), stage)
         };
@@ -95,11 +97,14 @@ fn old_and_new(reports: &[&Report]) -> Option<(u64, u64)> {
             (report.primary, secondary)
         };
         let (all, swapped) = counts.entry(pair).or_default();
-        (*all, *swapped) = (*all + 1, *swapped + usize::from(report.is_swapped));
+        *all += 1;
+        *swapped += usize::from(report.is_swapped);
     }
-    // A host that was set up in the middle of a change takes its primary for the old one. One that has swapped knows.
+
+    // A host that was set up during a rotation takes its primary for the old passphrase. A host that has swapped
+    // knows which one is old.
     let rank = |(pair, (all, swapped)): &(&(u64, u64), &(usize, usize))| {
-        let reversed = counts.get(&(pair.1, pair.0)).map_or(0, |it| it.0);
+        let reversed = counts.get(&(pair.1, pair.0)).map_or(0, |(count, _)| *count);
         (all + reversed, *swapped, *all, Reverse(**pair))
     };
     counts.iter().max_by_key(rank).map(|(pair, _)| *pair)

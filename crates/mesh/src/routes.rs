@@ -10,6 +10,9 @@ use wire::PeerName;
 
 use crate::peers::{AdjacencyLists, Graph};
 
+/// How many neighbours one search for broadcast trees covers: one for each bit of a `u64`.
+const GROUP_SIZE: usize = 64;
+
 /// The data plane's unicast next hops and broadcast trees, calculated from one state of the topology.
 #[derive(Debug)]
 pub(crate) struct Routes {
@@ -27,7 +30,7 @@ impl Routes {
         let edges = graph.mutually_established();
         let neighbours = Vec::from_iter(edges.neighbours_of(graph.own_index));
         let floods = neighbours
-            .chunks(64)
+            .chunks(GROUP_SIZE)
             .map(|group| (group.to_vec(), floods(edges, graph.own_index, group)));
         Self {
             floods: floods.collect(),
@@ -105,7 +108,8 @@ struct Paths {
 /// from all our neighbours at once, therefore settles all origins. It passes each peer at most three times, because these
 /// neighbours are at most two hops apart.
 fn floods(edges: &AdjacencyLists, us: usize, neighbours: &[usize]) -> Vec<u64> {
-    let (mut reached, mut copies) = (vec![0_u64; edges.len()], vec![0; edges.len()]);
+    let mut reached = vec![0_u64; edges.len()];
+    let mut copies = vec![0; edges.len()];
     let mut arriving = vec![Paths::default(); edges.len()];
     let mut level = Vec::new();
     for (bit, &neighbour) in neighbours.iter().enumerate() {
@@ -118,12 +122,14 @@ fn floods(edges: &AdjacencyLists, us: usize, neighbours: &[usize]) -> Vec<u64> {
             },
         ));
     }
+
     let mut is_first_hop = true;
     while !level.is_empty() {
         let mut found = Vec::new();
         for (from, paths) in level.drain(..) {
             for to in edges.neighbours_of(from) {
-                let (new, next) = (paths.any & !reached[to], &mut arriving[to]);
+                let new = paths.any & !reached[to];
+                let next = &mut arriving[to];
                 if new != 0 && next.any == 0 {
                     found.push(to);
                 }
@@ -132,6 +138,7 @@ fn floods(edges: &AdjacencyLists, us: usize, neighbours: &[usize]) -> Vec<u64> {
                 next.through_lower |= new & paths.through_lower;
             }
         }
+
         for peer in found {
             let mut paths = std::mem::take(&mut arriving[peer]);
             if is_first_hop && peer == us {
@@ -165,6 +172,7 @@ pub(crate) fn next_hops(
         };
         may_relay(found)
     });
+
     graph
         .names
         .iter()
@@ -179,15 +187,19 @@ pub(crate) fn next_hops(
 /// relay. The tree therefore prefers links whose tunnels work. It does so only if every peer is a member of the sparse
 /// mesh's backbone, because peers that compute different trees can form a loop.
 pub(crate) fn gossip_broadcast(graph: &Graph, origin: PeerName) -> Vec<PeerName> {
-    let (mut copies, mut reached) = (Vec::new(), Vec::from_iter(graph.index(origin)));
+    let mut copies = Vec::new();
+    let mut reached = Vec::from_iter(graph.index(origin));
     let working = graph
         .is_backbone_member
         .iter()
-        .all(|it| *it)
+        .all(|is_member| *is_member)
         .then(|| graph.mutually_established());
+
     for edges in working.into_iter().chain([&graph.listed]) {
         edges.breadth_first_from_all(reached.clone(), |finder, found| {
-            copies.extend((finder == graph.own_index).then(|| graph.names[found]));
+            if finder == graph.own_index {
+                copies.push(graph.names[found]);
+            }
             reached.push(found);
             true
         });

@@ -113,7 +113,11 @@ impl NatTraversals {
         now: Instant,
     ) -> Vec<PeerName> {
         let mut due = Vec::new();
-        for (peer, search) in self.by_peer.iter_mut().filter(|(_, it)| it.due <= now) {
+        for (peer, search) in self
+            .by_peer
+            .iter_mut()
+            .filter(|(_, search)| search.due <= now)
+        {
             if must_wait(*peer) {
                 search.due = now + INTERVAL_MIN + stagger(us, *peer);
             } else {
@@ -150,7 +154,8 @@ impl NatTraversals {
             return false;
         };
         if search.forget_at <= now {
-            (search.tried, search.forget_at) = (BTreeMap::new(), now + TRIED_MEMORY);
+            search.tried = BTreeMap::new();
+            search.forget_at = now + TRIED_MEMORY;
         }
         let has_room = search.tried.len() < TRIED_MAX;
         let is_allowed = search.tried.get(&ip).map_or(has_room, |is_wrong| !is_wrong)
@@ -163,7 +168,10 @@ impl NatTraversals {
 
     /// Records that a host other than `peer` answered at this address, so that it is not redialled.
     pub(crate) fn note_wrong_peer(&mut self, peer: PeerName, ip: IpAddr) {
-        if let Some(is_wrong) = self.get_mut(peer).and_then(|it| it.tried.get_mut(&ip)) {
+        if let Some(is_wrong) = self
+            .get_mut(peer)
+            .and_then(|search| search.tried.get_mut(&ip))
+        {
             *is_wrong = true;
         }
     }
@@ -176,7 +184,9 @@ impl NatTraversals {
 
     /// Returns why the frames of each of these peers are still relayed.
     pub(crate) fn reasons(&self) -> impl Iterator<Item = (PeerName, RelayReason)> {
-        self.by_peer.iter().map(|(peer, it)| (*peer, it.reason))
+        self.by_peer
+            .iter()
+            .map(|(peer, search)| (*peer, search.reason))
     }
 
     fn reschedule(&mut self) {

@@ -163,10 +163,12 @@ impl SparseState {
     /// Begins a review: drops expired traffic records and link requests, and decides between a full and a sparse mesh.
     /// `members` is the number of backbone members, or `None` if our settings rule out a sparse mesh.
     pub(crate) fn update_mode(&mut self, peers: &PeerTable, members: Option<usize>, now: Instant) {
-        (self.reviewed_at, self.due) = (now, None);
+        self.reviewed_at = now;
+        self.due = None;
         self.traffic
             .retain(|peer, at| now < *at + IDLE_TIMEOUT && peers.get(*peer).is_some());
         self.invitations.retain(|_, at| now < *at + INVITATION);
+
         let paused_until = self.growth.follow(peers.len(), now);
         self.mode = match self.mode {
             _ if members.is_none() => Mode::Mixed,
@@ -182,12 +184,14 @@ impl SparseState {
             Mode::Undecided(until, _) if now < until => self.mode,
             Mode::Undecided(..) | Mode::Mixed | Mode::Sparse(_) => Mode::Mixed,
         };
+
         if let Mode::Undecided(until, _) | Mode::Sparse(Some(until)) = self.mode {
             self.review_by(until);
         }
         if let Some(until) = paused_until.filter(|_| self.mode == Mode::Small) {
             self.review_by(until);
         }
+
         self.to_dial.clear();
         if !self.is_sparse() {
             self.backbone.clear();
@@ -212,6 +216,7 @@ impl SparseState {
                 CONNECTING
             }
         };
+
         let before = std::mem::take(&mut self.wanted_since);
         let failed = before
             .iter()
@@ -232,6 +237,7 @@ impl SparseState {
                         .is_ok());
             room -= usize::from(is_admitted && wanted.insert(peer));
         }
+
         for peer in wanted {
             let since = before.get(&peer).copied().unwrap_or(now);
             self.wanted_since.insert(peer, since);
@@ -244,6 +250,7 @@ impl SparseState {
                 self.to_dial.push(peer);
             }
         }
+
         let idle = self.traffic.values().map(|at| *at + IDLE_TIMEOUT);
         if let Some(expiry) = idle
             .chain(self.invitations.values().map(|at| *at + INVITATION))

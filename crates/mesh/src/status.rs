@@ -304,7 +304,7 @@ impl Footprint {
     /// Returns the name, count and limit of the first count that exceeds its limit.
     pub fn first_limit_exceeded(&self, limits: &Self) -> Option<(&'static str, usize, usize)> {
         let counts = self.counts().into_iter().zip(limits.counts());
-        let mut pairs = counts.map(|((what, count), (_, limit))| (what, count, limit));
+        let mut pairs = counts.map(|((name, count), (_, limit))| (name, count, limit));
         pairs.find(|(_, count, limit)| count > limit)
     }
 }

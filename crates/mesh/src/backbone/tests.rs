@@ -37,7 +37,10 @@ impl MemberView for (&World, usize) {
     }
 
     fn is_dialled(&self, peer: PeerName) -> bool {
-        self.0.hosts[index(peer)].links.values().any(|it| *it)
+        self.0.hosts[index(peer)]
+            .links
+            .values()
+            .any(|is_dialled| *is_dialled)
     }
 
     fn neighbours(&self, peer: PeerName) -> Vec<PeerName> {
@@ -87,7 +90,7 @@ impl World {
     fn has_path(&self, one: usize, other: usize) -> bool {
         let is_bridge = self
             .bridge
-            .is_some_and(|it| it == [one, other] || it == [other, one]);
+            .is_some_and(|bridge| bridge == [one, other] || bridge == [other, one]);
         let [one, other] = [&self.hosts[one], &self.hosts[other]];
         one.is_up && other.is_up && (one.site == other.site || is_bridge)
     }
@@ -117,7 +120,7 @@ impl World {
     fn parts(&self) -> Vec<Vec<usize>> {
         let mut is_open = Vec::from_iter(self.hosts.iter().map(|host| host.is_up));
         let mut parts = Vec::new();
-        while let Some(first) = is_open.iter().position(|it| *it) {
+        while let Some(first) = is_open.iter().position(|open| *open) {
             let (mut part, mut stack) = (Vec::new(), vec![first]);
             while let Some(n) = stack.pop() {
                 if std::mem::take(&mut is_open[n]) {
@@ -146,7 +149,7 @@ impl World {
                     self.hosts[n]
                         .missed
                         .iter()
-                        .filter(|it| parts.len() > 1 && !part.contains(it)),
+                        .filter(|host| parts.len() > 1 && !part.contains(host)),
                 );
             }
         }

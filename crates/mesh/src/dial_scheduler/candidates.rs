@@ -28,6 +28,7 @@ impl DialScheduler {
             .iter()
             .filter(|(link, _)| !link.is_outbound());
         let inbound_ips: BTreeSet<IpAddr> = inbound.map(|(_, (remote, _))| remote.ip()).collect();
+
         let mut valid: BTreeSet<SocketAddr> = self.former.keys().copied().collect();
         for addresses in self.direct.values() {
             let has_come = |address: &SocketAddr| {
@@ -37,13 +38,17 @@ impl DialScheduler {
             if addresses.iter().any(has_come) {
                 continue;
             }
-            let is_urgent =
-                |address: &SocketAddr| self.targets.get(address).is_some_and(|it| it.is_urgent);
+            let is_urgent = |address: &SocketAddr| {
+                self.targets
+                    .get(address)
+                    .is_some_and(|target| target.is_urgent)
+            };
             let addresses = addresses.iter().map(|address| self.complete(*address));
-            valid.extend(
-                addresses.filter(|it| !self.restriction.skipped.contains(it) || is_urgent(it)),
-            );
+            valid.extend(addresses.filter(|address| {
+                !self.restriction.skipped.contains(address) || is_urgent(address)
+            }));
         }
+
         if let Some(addresses) = &self.restriction.discovered {
             valid.extend(addresses.iter().take(DISCOVERED_MAX));
         } else if self.discovery {
@@ -56,6 +61,7 @@ impl DialScheduler {
                 }
             }
         }
+
         valid.retain(|address| !connected.contains(address));
         valid
     }
@@ -86,8 +92,8 @@ impl DialScheduler {
             .filter_map(|adjacency| adjacency.listen_address(self.port))
     }
 
-    /// Forgets targets nobody wants. Those that failed are kept until they would be due: two ends that refuse each
-    /// other's connection would else dial again at once, both, for ever.
+    /// Forgets the targets that are no longer wanted. Failed ones are kept until their backoff ends. Otherwise two peers
+    /// that refuse each other's connection would redial each other at once, for ever.
     pub(super) fn drop_invalid(
         &mut self,
         direct: &BTreeSet<SocketAddr>,

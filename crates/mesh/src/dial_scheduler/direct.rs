@@ -36,12 +36,13 @@ impl DialScheduler {
         if replace {
             self.direct.clear();
         }
+
         let are_few = peers.len() <= URGENT_MAX;
         for peer in peers {
             let addresses = peer.addresses.into_iter().map(canonical);
             let mut addresses: Vec<SocketAddr> = addresses.collect();
             if addresses.is_empty() {
-                // Its name does not resolve now; it did before.
+                // The name does not resolve now, so keep its previous addresses.
                 addresses = before.get(&peer.text).cloned().unwrap_or_default();
             }
             for address in &addresses {
@@ -52,6 +53,7 @@ impl DialScheduler {
             }
             self.direct.insert(peer.text, addresses);
         }
+
         self.direct != before
     }
 
@@ -79,10 +81,15 @@ impl DialScheduler {
 
     /// Returns the addresses at which each direct peer is dialled.
     pub(crate) fn resolved(&self) -> BTreeMap<String, Vec<SocketAddr>> {
-        let complete = |all: &[SocketAddr]| all.iter().map(|one| self.complete(*one)).collect();
+        let complete = |addresses: &[SocketAddr]| {
+            addresses
+                .iter()
+                .map(|address| self.complete(*address))
+                .collect()
+        };
         self.direct
             .iter()
-            .map(|(text, all)| (text.clone(), complete(all)))
+            .map(|(text, addresses)| (text.clone(), complete(addresses)))
             .collect()
     }
 
@@ -94,10 +101,13 @@ impl DialScheduler {
 
     /// Returns the number of distinct direct peers, except those that turned out to be this host.
     pub(crate) fn active_direct_count(&self) -> usize {
-        let (unresolved, resolved): (Vec<_>, Vec<_>) =
-            self.direct.values().partition(|all| all.is_empty());
+        let (unresolved, resolved): (Vec<_>, Vec<_>) = self
+            .direct
+            .values()
+            .partition(|addresses| addresses.is_empty());
         let others = resolved.into_iter();
-        let others = others.filter(|all| !all.iter().all(|one| self.is_ourselves(*one)));
+        let others =
+            others.filter(|addresses| !addresses.iter().all(|address| self.is_ourselves(*address)));
         unresolved.len() + others.collect::<BTreeSet<_>>().len()
     }
 
@@ -119,11 +129,15 @@ impl DialScheduler {
         addresses.collect()
     }
 
-    /// Returns the alternatives to the address `of`: the other addresses of each direct peer that resolves to it.
-    pub(crate) fn other_addresses(&self, of: SocketAddr) -> BTreeSet<SocketAddr> {
-        let peers = self.direct.values().filter(|all| all.len() > 1);
-        let peers = peers.map(|all| all.iter().map(|one| self.complete(*one)));
-        let its = peers.filter(|all| all.clone().any(|one| one == of));
-        its.flatten().filter(|one| *one != of).collect()
+    /// Returns the alternatives to `address`: the other addresses of each direct peer that resolves to it.
+    pub(crate) fn other_addresses(&self, address: SocketAddr) -> BTreeSet<SocketAddr> {
+        let mut others = BTreeSet::new();
+        for addresses in self.direct.values().filter(|addresses| addresses.len() > 1) {
+            let addresses = addresses.iter().map(|other| self.complete(*other));
+            if addresses.clone().any(|other| other == address) {
+                others.extend(addresses.filter(|other| *other != address));
+            }
+        }
+        others
     }
 }

@@ -46,7 +46,9 @@ impl DialScheduler {
                 .is_direct = direct.contains(address);
         }
         self.drop_invalid(&direct, &valid, now);
-        let (mut under_way, attempts_max) = (self.attempts(), self.attempts_max);
+
+        let mut under_way = self.attempts();
+        let attempts_max = self.attempts_max;
         let mut turns = self.turns();
         let mut pace = self.pace();
         let due = self.targets.iter_mut();
@@ -55,6 +57,7 @@ impl DialScheduler {
         // Untried targets go first, then the least recently tried, so that a live one is found among any number of dead
         // ones.
         due.sort_by_key(|(_, target)| (!target.is_urgent, target.tried_at));
+
         let mut attempts = Vec::new();
         for (address, target) in due {
             let must_wait = under_way >= room(attempts_max, target)
@@ -62,6 +65,7 @@ impl DialScheduler {
             if must_wait || !turns.take(*address, now) {
                 continue;
             }
+
             under_way += 1;
             pace.record_attempt(now);
             self.dialled_at = Some(now);
@@ -69,6 +73,7 @@ impl DialScheduler {
             target.state = State::Attempting;
             target.tried_at = Some(now);
             target.is_urgent = false;
+
             let recalled = self.former.remove(address).unwrap_or(ExpectedPeer::Known);
             attempts.push(DialAttempt {
                 address: *address,
@@ -84,7 +89,9 @@ impl DialScheduler {
 
     /// Returns when [`Self::take_due_attempts`] next has work, if nothing else changes.
     pub(crate) fn next_due(&self) -> Option<Instant> {
-        let (under_way, turns, pace) = (self.attempts(), self.turns(), self.pace());
+        let under_way = self.attempts();
+        let turns = self.turns();
+        let pace = self.pace();
         let all = self.targets.iter();
         let fitting = all.filter(|(_, target)| under_way < room(self.attempts_max, target));
         let due = fitting.filter_map(|(address, target)| {
@@ -93,6 +100,7 @@ impl DialScheduler {
                 .max(turns.next_at(*address))
                 .max(pace.next_at(target))
         });
+
         let due = due.min()?;
         let soonest = self.scanned_at.map_or(due, |at| at + SCAN_INTERVAL);
         Some(due.max(soonest))
@@ -127,6 +135,7 @@ impl DialScheduler {
                 .filter(|_| target.state == State::Attempting);
             tried_at.map(|at| at + duration)
         };
+
         let mut active_until = Vec::from_iter(self.targets.values().filter_map(active_until));
         active_until.sort_unstable();
         Pace {
@@ -136,15 +145,19 @@ impl DialScheduler {
         }
     }
 
-    /// Peers with several addresses, and since when one of them is being tried.
+    /// Returns the peers with several addresses, each with the start of its latest attempt in progress.
     fn turns(&self) -> AddressStagger {
         let mut turns = AddressStagger::default();
-        for all in self.direct.values().filter(|all| all.len() > 1) {
-            let all = all.iter().map(|one| self.complete(*one));
-            let targets = all.clone().filter_map(|one| self.targets.get(&one));
+        for addresses in self.direct.values().filter(|addresses| addresses.len() > 1) {
+            let addresses = addresses.iter().map(|address| self.complete(*address));
+            let targets = addresses
+                .clone()
+                .filter_map(|address| self.targets.get(&address));
             let trying = targets.filter(|target| target.state == State::Attempting);
             let since = trying.filter_map(|target| target.tried_at).max();
-            turns.peers.extend(all.map(|one| (one, turns.since.len())));
+            turns
+                .peers
+                .extend(addresses.map(|address| (address, turns.since.len())));
             turns.since.push(since);
         }
         turns
@@ -189,13 +202,13 @@ struct AddressStagger {
 }
 
 impl AddressStagger {
-    /// Returns when an address may be tried for the sake of the others.
+    /// Returns the earliest time for an attempt at an address, given the attempts at the peer's other addresses.
     fn next_at(&self, address: SocketAddr) -> Option<Instant> {
         let since = self.since[*self.peers.get(&address)?];
         since.map(|since| since + NEXT_ADDRESS_AFTER)
     }
 
-    /// Takes the turn; whether it may.
+    /// Returns whether an address may be tried now, and if so records the attempt.
     fn take(&mut self, address: SocketAddr, now: Instant) -> bool {
         let may = self.next_at(address).is_none_or(|at| at <= now);
         if let Some(peer) = self.peers.get(&address).filter(|_| may) {

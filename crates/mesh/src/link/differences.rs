@@ -62,7 +62,8 @@ impl RingDiffState {
     /// Drops the last sent and received messages, against which diffs are computed. This frees the memory of a link
     /// that carries no gossip.
     pub(crate) fn forget_bases(&mut self) {
-        (self.sent, self.received) = (Vec::new(), Vec::new());
+        self.sent = Vec::new();
+        self.received = Vec::new();
     }
 
     /// Stops sending diffs. Returns whether they were being sent.
@@ -75,8 +76,11 @@ impl RingDiffState {
     pub(crate) fn receive(&mut self, payload: &[u8], now: Instant) -> DiffOutcome {
         self.is_suspended = false;
         if self.period_end.is_none_or(|end| end <= now) {
-            (self.period_end, self.expansion, self.has_restarted) = (Some(now + PERIOD), 0, false);
+            self.period_end = Some(now + PERIOD);
+            self.expansion = 0;
+            self.has_restarted = false;
         }
+
         if payload.is_empty() {
             self.sent = Vec::new();
             let is_repeated = std::mem::replace(&mut self.has_restarted, true);
@@ -86,6 +90,7 @@ impl RingDiffState {
                 DiffOutcome::ResetRequested(RING)
             };
         }
+
         let base =
             Some(std::mem::take(&mut self.received)).filter(|_| self.expansion <= EXPANSION_MAX);
         match diff::apply(&base.unwrap_or_default(), payload) {

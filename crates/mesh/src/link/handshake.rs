@@ -91,8 +91,8 @@ pub(crate) enum HandshakeFailure {
 }
 
 impl From<KeyAgreementError> for HandshakeFailure {
-    fn from(why: KeyAgreementError) -> Self {
-        match why {
+    fn from(failure: KeyAgreementError) -> Self {
+        match failure {
             KeyAgreementError::WeakKey(error) => error.into(),
             // Users know this error text as the sign of a wrong passphrase.
             KeyAgreementError::Unconfirmed => SessionError::Undecryptable.into(),
@@ -186,7 +186,10 @@ impl Handshake {
 
     /// Returns the id of the passphrase that it uses.
     pub(crate) fn passphrase_id(&self) -> Option<Arc<str>> {
-        self.params.password.as_ref().map(|it| Arc::clone(&it.id))
+        self.params
+            .password
+            .as_ref()
+            .map(|password| Arc::clone(&password.id))
     }
 
     /// Returns the random connection id that we announce on this link. It identifies the other end of a link to
@@ -255,6 +258,7 @@ impl Handshake {
                 self.received.extend_from_slice(bytes)
             }
         }
+
         if let Stage::Header = self.stage
             && let Some((header, rest)) = self.received.split_first_chunk::<HEADER_BYTES>()
         {
@@ -267,6 +271,7 @@ impl Handshake {
                 _ => self.start_v3(header),
             }
         }
+
         self.read_agreement()?;
         if let Stage::Flag = self.stage {
             self.read_flag()?;
@@ -294,6 +299,7 @@ impl Handshake {
             .is_some()
             .then(|| self.key_pair().public());
         self.output.extend(features.encode_v1());
+
         let mut session = Box::new(Session::new(1));
         session.push(&std::mem::take(&mut self.received));
         self.stage = Stage::Features {
@@ -334,6 +340,7 @@ impl Handshake {
         let Some(keys) = agreement.read(terms, &mut self.received, &mut self.output)? else {
             return Ok(());
         };
+
         let mut session = Box::new(Session::new(3));
         session.encrypt(&keys.link, self.params.outbound);
         session.push(&std::mem::take(&mut self.received));
@@ -350,6 +357,7 @@ impl Handshake {
         let Some((flag, rest)) = self.received.split_first() else {
             return Ok(());
         };
+
         let mut session = Box::new(Session::new(2));
         let mut key = None;
         if check_flag(*flag, self.params.password.is_some())? {
@@ -361,12 +369,14 @@ impl Handshake {
         } else {
             session.push(rest);
         }
+
         if let Some(key) = &key {
             session.encrypt(key, self.params.outbound);
         }
         if !self.waits_for_proof() {
             self.seal_features(&mut session)?;
         }
+
         self.received.clear();
         self.stage = Stage::Features {
             version: 2,
@@ -414,6 +424,7 @@ impl Handshake {
         else {
             unreachable!("the caller has looked at the stage");
         };
+
         let features = match session.v1_stream() {
             Some(stream) => match stream.next_value().map_err(SessionError::Stream)? {
                 Some(map) => Some(Features::decode(&map, 1)?),
@@ -432,6 +443,7 @@ impl Handshake {
                 None => None,
             },
         };
+
         let Some(mut features) = features else {
             check_buffered(&session)?;
             self.stage = Stage::Features {
@@ -441,6 +453,7 @@ impl Handshake {
             };
             return Ok(None);
         };
+
         if features.name.is_unknown() {
             return Err(HandshakeFailure::ReservedName(features.name));
         }
@@ -451,6 +464,7 @@ impl Handshake {
                 session.encrypt(key, self.params.outbound);
             }
         }
+
         Ok(Some(HandshakeOutcome {
             version,
             features,
@@ -501,6 +515,7 @@ impl Handshake {
             self.stage = stage;
             return Ok(None);
         };
+
         let session = &mut outcome.session;
         let Some(message) = session.next_message()?.map(Cow::into_owned) else {
             check_buffered(session)?;
@@ -510,6 +525,7 @@ impl Handshake {
         if !is_valid_first_message(&message) {
             return Err(SessionError::Undecryptable.into());
         }
+
         session.put_back(message);
         if self.waits_for_proof() {
             self.seal_heartbeat(session)?;

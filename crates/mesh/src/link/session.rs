@@ -40,7 +40,7 @@ enum Reader {
     V2(FrameReader),
 }
 
-/// One key, two directions, a counter each; counters are implicit, so order is everything.
+/// The key and message counter of each direction. The counters are not sent, so messages must stay in order.
 struct Keys {
     ours: DirectionKey,
     sent: u64,
@@ -75,7 +75,9 @@ impl Session {
             };
             DirectionKey::new(key, prefix)
         };
-        let (ours, theirs) = (direction(outbound), direction(!outbound));
+
+        let ours = direction(outbound);
+        let theirs = direction(!outbound);
         self.keys = Some(Keys {
             ours,
             sent: 0,

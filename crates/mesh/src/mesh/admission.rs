@@ -46,6 +46,7 @@ impl Links<'_> {
             self.turn_away(id, OUR_NAME_IS_TAKEN, now);
             return LinkProgress::Messages;
         }
+
         let Some((check, next_hop)) = self.plan_check(id, now) else {
             return self.admit_unless_refused(id, now);
         };
@@ -54,6 +55,7 @@ impl Links<'_> {
             self.end(id, error, CloseReason::Ordinary, now);
             return LinkProgress::Pending;
         }
+
         let link = self.table.ready(id);
         let ends = (self.config.name, link.remote());
         // A handshake from the holder's own address may come from its predecessor, delayed by a partition.
@@ -65,6 +67,7 @@ impl Links<'_> {
         if check.connection.is_some() && self.may_ignore_check(next_hop) {
             self.provoke_reply(next_hop);
         }
+
         self.table.ready_mut(id).admission = Admission::Held;
         self.claim.checks.insert(id, check);
         LinkProgress::Pending
@@ -73,7 +76,8 @@ impl Links<'_> {
     /// Returns the check that a link needs and the link to send it on, if another daemon may have its name and can be asked.
     fn plan_check(&mut self, id: LinkId, now: Instant) -> Option<(Check, LinkId)> {
         let link = self.table.ready(id);
-        let (name, uid) = (link.remote(), link.features.uid);
+        let name = link.remote();
+        let uid = link.features.uid;
         let connection = self.table.connection_to(name);
         let holder = match connection {
             Some(old) if self.table.get(old)?.seems_dead(now) => return None,
@@ -85,13 +89,15 @@ impl Links<'_> {
                 Claimant {
                     uid: entry.uid,
                     nickname: entry.nickname.clone(),
-                    address: addresses.find_map(|it| Some(it.remote_address.parsed()?.ip())),
+                    address: addresses
+                        .find_map(|adjacency| Some(adjacency.remote_address.parsed()?.ip())),
                 }
             }
         };
         if holder.uid == uid || !link.is_name_authentic() {
             return None;
         }
+
         let next_hop = self.identity_hop(name)?;
         let check = Check {
             holder,
@@ -155,7 +161,8 @@ impl Links<'_> {
 
     /// Concludes one check that is over. Returns its link, and what became of it.
     pub(super) fn conclude_check(&mut self, now: Instant) -> Option<(LinkId, LinkProgress)> {
-        let (table, checks) = (&*self.table, &mut self.claim.checks);
+        let table = &*self.table;
+        let checks = &mut self.claim.checks;
         checks.retain(|id, _| table.get(*id).is_some());
         let is_over = |check: &Check| {
             let is_gone = |(old, _)| table.get(old).is_none();
@@ -164,21 +171,23 @@ impl Links<'_> {
                 || check.connection.is_some_and(is_gone)
         };
         let (id, check) = checks.extract_if(.., |_, check| is_over(check)).next()?;
+
         let has_replied = check.connection.is_some_and(|(old, received)| {
             let link = self.table.find_ready(old);
-            link.is_some_and(|it| it.received_count > received) && self.may_ignore_check(old)
+            link.is_some_and(|link| link.received_count > received) && self.may_ignore_check(old)
         });
+
         let link = self.table.ready_mut(id);
         link.admission = Admission::Open;
-        let (name, uid, age) = (
-            link.remote(),
-            link.features.uid,
-            Age::announced(&link.features),
-        );
+        let name = link.remote();
+        let uid = link.features.uid;
+        let age = Age::announced(&link.features);
+
         if !check.is_taken.unwrap_or(has_replied) {
             self.superseded.forget(name, uid);
             return Some((id, self.admit_unless_refused(id, now)));
         }
+
         info!(conn = %self.table.label(id), "refusing the connection: {ITS_NAME_IS_TAKEN}");
         // A holder that only replied has not compared the ages, so a daemon that others have accepted may be the older one.
         if age.is_none_or(|age| check.is_taken.is_none() && age.standing == Standing::Accepted) {
@@ -186,6 +195,7 @@ impl Links<'_> {
             self.end(id, ITS_NAME_IS_TAKEN, CloseReason::NameCollision, now);
             return Some((id, LinkProgress::Pending));
         }
+
         self.send_identity(
             id,
             (self.config.name, name),
@@ -205,8 +215,10 @@ impl Links<'_> {
         now: Instant,
     ) -> bool {
         let link = self.table.ready(id);
-        let (is_first, is_added) = (link.received_count == 1, link.is_connection);
+        let is_first = link.received_count == 1;
+        let is_added = link.is_connection;
         let is_denied = link.admission == Admission::Denied;
+
         let identity = match message {
             Some(LinkMessage::GossipUnicast {
                 channel,
@@ -218,6 +230,7 @@ impl Links<'_> {
             }
             Some(_) | None => None,
         };
+
         if let Some((
             _,
             Ok(Message {
@@ -238,6 +251,7 @@ impl Links<'_> {
             }
             return false;
         }
+
         // A peer sends nothing else on a link until it has accepted us.
         if is_added && self.claim.age(now).standing == Standing::New {
             if self.claim.was_refused() && self.duplicates.duplicate_peer().is_some() {
@@ -245,6 +259,7 @@ impl Links<'_> {
             }
             self.claim.set(Standing::Accepted, now);
         }
+
         match identity {
             Some((ends, Ok(message))) if is_added => self.receive_identity(id, ends, message, now),
             Some((_, Err(error))) => debug!(%error, "ignoring a message about a peer name"),
@@ -268,9 +283,11 @@ impl Links<'_> {
         if let Some(next) = onward.flatten().filter(is_ahead) {
             return self.send_identity(next, (source, destination), hops_left - 1, content);
         }
+
         match content {
             Content::Check(newcomer, age) => {
-                let (name, uid) = (destination, newcomer.uid);
+                let name = destination;
+                let uid = newcomer.uid;
                 let is_other = name == us && uid != self.topology.peers.own().uid;
                 let ours = self.claim.age(now);
                 let own_addresses = &self.dials.searches.addresses;
@@ -279,6 +296,7 @@ impl Links<'_> {
                     .is_some_and(|ip| own_addresses.contains(&ip));
                 let is_taken =
                     is_other && (is_predecessor || self.contend(newcomer, (ours, age), now));
+
                 let verdict = Content::Verdict {
                     name,
                     uid,
@@ -293,7 +311,7 @@ impl Links<'_> {
             } if destination == us => {
                 for (held, check) in &mut self.claim.checks {
                     let link = self.table.find_ready(*held);
-                    if link.is_some_and(|it| it.remote() == name && it.features.uid == uid) {
+                    if link.is_some_and(|link| link.remote() == name && link.features.uid == uid) {
                         check.is_taken = Some(is_taken);
                     }
                 }
@@ -309,16 +327,19 @@ impl Links<'_> {
         (ours, theirs): (Age, Option<Age>),
         now: Instant,
     ) -> bool {
-        let (name, uid) = (self.config.name, other.uid);
+        let name = self.config.name;
+        let uid = other.uid;
         if theirs
             .is_some_and(|theirs| outranks((theirs, uid), (ours, self.topology.peers.own().uid)))
         {
             self.yield_name(evidence_of(other), now);
             return false;
         }
+
         if self.claim.was_refused() {
             return true;
         }
+
         if self.claim.note_copy(uid, now) {
             let whom = DuplicatePeer {
                 name,
@@ -330,10 +351,11 @@ impl Links<'_> {
                 "a machine with this host's peer name tried to join and was refused; run 'weft status' there"
             );
         }
+
         if self
             .duplicates
             .duplicate_peer()
-            .is_some_and(|it| it.evidence == DuplicateEvidence::Heard { uid })
+            .is_some_and(|duplicate| duplicate.evidence == DuplicateEvidence::Heard { uid })
         {
             self.duplicates.forget(name);
         }
@@ -353,7 +375,8 @@ impl Links<'_> {
 
     /// Handles a link whose handshake shows another daemon with our peer name.
     pub(super) fn handle_duplicate_peer(&mut self, id: LinkId, now: Instant) {
-        let (link, other) = (self.table.ready(id), self.claimant(id));
+        let link = self.table.ready(id);
+        let other = self.claimant(id);
         // Both ends compare the ages of the handshake, so they reach the same result.
         match link.name_claim_age.zip(Age::announced(&link.features)) {
             Some((ours, theirs)) => {
@@ -423,10 +446,16 @@ impl Links<'_> {
 }
 
 /// Returns whether the first of two daemons, each given by its age and UID, keeps the name.
-fn outranks(one: (Age, u64), other: (Age, u64)) -> bool {
-    let is_tie = [one.0.standing, other.0.standing] == [Standing::Accepted; 2]
-        && one.0.millis.abs_diff(other.0.millis) < TIE_MILLIS;
-    if is_tie { one.1 > other.1 } else { one > other }
+fn outranks(first: (Age, u64), second: (Age, u64)) -> bool {
+    let (first_age, first_uid) = first;
+    let (second_age, second_uid) = second;
+    let is_tie = [first_age.standing, second_age.standing] == [Standing::Accepted; 2]
+        && first_age.millis.abs_diff(second_age.millis) < TIE_MILLIS;
+    if is_tie {
+        first_uid > second_uid
+    } else {
+        first > second
+    }
 }
 
 fn evidence_of(

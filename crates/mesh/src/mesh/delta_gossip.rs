@@ -20,17 +20,17 @@ use crate::peers::{ChangedEntries, DeltaResult, EntryVersion};
 
 /// The gossip channel of topology deltas and digests.
 pub(super) const DELTA_CHANNEL: &str = "weft-topology";
-/// Least time between two rounds of passing news on; what comes meanwhile goes together.
+/// The shortest interval between two rounds of relaying deltas. Changes that arrive in between are batched.
 const SPREAD_INTERVAL: Duration = Duration::from_millis(50);
-/// The same in a sparse mesh, where all news is flooded, and headers take more bytes than entries.
+/// The same in a sparse mesh, where all deltas are flooded, and headers take more bytes than entries.
 const SPARSE_SPREAD_INTERVAL: Duration = Duration::from_millis(200);
-/// How long after news digests are compared, in case something got lost.
+/// How long after a change digests are compared, in case an update was lost.
 const COMPARE_DELAY: Duration = Duration::from_secs(5);
-/// With how many neighbours then.
+/// The number of neighbours with which digests are compared after a change.
 const COMPARED: usize = 2;
-/// Most entries that wait for a round; more than that do not.
+/// The most entries that wait for the next round. If there are more, they are relayed at once.
 const WAITING_MAX: usize = 2048;
-/// Bytes of one message we aim to stay below.
+/// The target for the largest size of one message, in bytes.
 const MESSAGE_BYTES_AIM: usize = 1 << 20;
 
 /// The topology deltas that wait to be relayed, and the timers for that.
@@ -38,15 +38,15 @@ const MESSAGE_BYTES_AIM: usize = 1 << 20;
 pub(super) struct DeltaQueue {
     /// The links that were sent the digest of all entries in this round of gossip, each with the table's revision then.
     pub(super) offered: BTreeMap<LinkId, u64>,
-    /// The entries, what they were before, and which neighbour told us.
+    /// The changed entries with their previous versions, and the neighbour that sent them.
     fresh: Vec<(ChangedEntries, Option<PeerName>)>,
-    /// The versions that neighbours have sent us while news waited, and so need not be told.
+    /// The versions that neighbours sent us while deltas were waiting. They need not be sent back.
     echoes: BTreeMap<(LinkId, PeerName), EntryVersion>,
-    /// When the next round may be.
+    /// The earliest time for the next round.
     next: Option<Instant>,
     /// When digests are to be compared.
     compare: Option<Instant>,
-    /// Version of our own entry we told our neighbours last.
+    /// The version of our own entry that we last announced to our neighbours.
     announced: u64,
     /// The entries that were encoded at one revision of the table. What goes to several neighbours is encoded once.
     encoded: BTreeMap<PeerName, (EntryVersion, Vec<u8>)>,
@@ -69,10 +69,15 @@ impl Gossip<'_> {
     pub(super) fn greet(&mut self, id: LinkId, is_news: bool) {
         let source = self.source_of(id);
         let earlier = self.topology.take_lost_neighbour(source.name);
-        if let Some(earlier) = earlier.filter(|it| it.uid != source.uid && it.version > 0) {
-            let (complete, entries) = (None, vec![earlier]);
-            self.send_delta_message(id, &TopologyMessage::Have { complete, entries });
+        if let Some(earlier) = earlier.filter(|entry| entry.uid != source.uid && entry.version > 0)
+        {
+            let have = TopologyMessage::Have {
+                complete: None,
+                entries: vec![earlier],
+            };
+            self.send_delta_message(id, &have);
         }
+
         if is_news {
             self.queue_changes(
                 id,
@@ -114,6 +119,7 @@ impl Gossip<'_> {
     ) -> Result<(), Malformed> {
         let news = TopologyMessage::decode(payload)?;
         let source = self.source_of(id);
+
         match news {
             TopologyMessage::Digest(theirs) => {
                 let ours = [
@@ -150,16 +156,15 @@ impl Gossip<'_> {
                     let told = entries
                         .iter()
                         .take(WAITING_MAX.saturating_sub(spread.echoes.len()));
-                    spread.echoes.extend(told.map(|it| {
-                        (
-                            (id, it.name),
-                            EntryVersion {
-                                uid: it.uid,
-                                version: it.version,
-                            },
-                        )
-                    }));
+                    for entry in told {
+                        let version = EntryVersion {
+                            uid: entry.uid,
+                            version: entry.version,
+                        };
+                        spread.echoes.insert((id, entry.name), version);
+                    }
                 }
+
                 let applied = self.topology.peers.apply_deltas(source, entries, now);
                 self.topology.collect_soon(now);
                 self.follow_deltas(id, applied, now);
@@ -181,8 +186,11 @@ impl Gossip<'_> {
 
     fn follow_deltas(&mut self, id: LinkId, applied: DeltaResult, now: Instant) {
         if !applied.wanted.is_empty() {
-            let (complete, entries) = (None, applied.wanted);
-            self.send_delta_message(id, &TopologyMessage::Have { complete, entries });
+            let have = TopologyMessage::Have {
+                complete: None,
+                entries: applied.wanted,
+            };
+            self.send_delta_message(id, &have);
         }
         if applied.bumped_own {
             self.topology.announce_soon(now);
@@ -205,7 +213,13 @@ impl Gossip<'_> {
     ) {
         self.state.deltas.compare.get_or_insert(now + COMPARE_DELAY);
         self.state.deltas.fresh.push((changes, source));
-        let waiting: usize = self.state.deltas.fresh.iter().map(|(c, _)| c.len()).sum();
+        let waiting: usize = self
+            .state
+            .deltas
+            .fresh
+            .iter()
+            .map(|(changes, _)| changes.len())
+            .sum();
         if self.state.deltas.next.is_none_or(|next| next <= now) || waiting > WAITING_MAX {
             self.spread_round(now);
         }
@@ -270,18 +284,20 @@ impl Gossip<'_> {
             SPREAD_INTERVAL
         };
         self.state.deltas.next = Some(now + interval);
+
         let echoes = std::mem::take(&mut self.state.deltas.echoes);
         let mut fresh = std::mem::take(&mut self.state.deltas.fresh);
+
         // A newcomer's entry can overtake the link to it, so it waits until it is reachable or forgotten.
         let mut early = ChangedEntries::new();
         for (changes, _) in &mut fresh {
             early.append(&mut self.topology.take_unreachable(changes));
         }
         early.retain(|name, _| self.topology.peers.get(*name).is_some());
-        self.state
-            .deltas
-            .fresh
-            .extend((!early.is_empty()).then_some((early, None)));
+        if !early.is_empty() {
+            self.state.deltas.fresh.push((early, None));
+        }
+
         let has_weave_peers = {
             let mut links = self.links.listed();
             links.any(|(_, link)| !self.links.understands_deltas(link))
@@ -304,6 +320,7 @@ impl Gossip<'_> {
         if fresh.is_empty() {
             return;
         }
+
         for (neighbour, link) in self.chosen_links() {
             let news = fresh
                 .iter()
@@ -312,12 +329,11 @@ impl Gossip<'_> {
                 let mut changes = ChangedEntries::new();
                 for (name, base) in news.flat_map(|(changes, _)| changes) {
                     let echo = echoes.get(&(link, *name));
-                    if echo.is_some_and(|echo| {
-                        self.topology
-                            .peers
-                            .get(*name)
-                            .is_some_and(|it| it.entry_version() == *echo)
-                    }) {
+                    let is_echoed = echo.is_some_and(|echo| {
+                        let entry = self.topology.peers.get(*name);
+                        entry.is_some_and(|entry| entry.entry_version() == *echo)
+                    });
+                    if is_echoed {
                         continue;
                     }
                     // A neighbour may have to correct what others say about it.
@@ -361,6 +377,7 @@ impl Gossip<'_> {
         if std::mem::replace(&mut spread.encoded_at, revision) != revision {
             spread.encoded.clear();
         }
+
         let mut messages: Vec<Vec<u8>> = Vec::new();
         for (name, base) in changes {
             if spread
@@ -380,6 +397,7 @@ impl Gossip<'_> {
                 news.encode(&mut bytes);
                 spread.encoded.insert(name, (base, bytes));
             }
+
             let (_, entry) = &spread.encoded[&name];
             match messages
                 .last_mut()
@@ -390,6 +408,7 @@ impl Gossip<'_> {
                     .push([&TopologyMessage::Entries(Vec::new()).encode()[..], entry].concat()),
             }
         }
+
         for message in &messages {
             self.send_gossip(id, topic, message);
         }

@@ -16,8 +16,8 @@ use crate::sparse::SparseState;
 use crate::status::{no_answer_error, with_retry_time};
 use crate::{DirectPeer, MeshOutput};
 
-/// How long the shell may take over a dial. Longer than the shell's own patience, whose error says
-/// more; this one is for a shell that never answers.
+/// The timeout of a dial. It is longer than the I/O shell's own timeout, whose error is more specific, so it only
+/// applies if the shell never answers.
 const DIAL_DEADLINE: Duration = Duration::from_secs(40);
 /// After this time a dial is cancelled if another target waits for its slot. A dead address never answers. A live one
 /// mostly answers within a round trip, and is retried if not.
@@ -214,20 +214,22 @@ impl Dials {
         rng: &mut StdRng,
         outputs: &mut Outputs,
     ) -> Vec<LinkId> {
-        let mut crowd = self
+        let mut blocked_count = self
             .scheduler
             .blocked_due_times()
             .filter(|at| *at <= now)
             .count();
+
         let mut oldest: Vec<(Instant, LinkId)> = self.unanswered().collect();
         // A host that accepted may be alive but busy.
         oldest.sort_by_key(|(since, link)| (self.awaiting_header.contains_key(link), *since));
         let mut gives_way = |since: Instant| {
-            let gives_way = crowd > 0 && since + GIVES_WAY_AFTER <= now;
-            crowd -= usize::from(gives_way);
+            let gives_way = blocked_count > 0 && since + GIVES_WAY_AFTER <= now;
+            blocked_count -= usize::from(gives_way);
             gives_way
         };
         oldest.retain(|(since, _)| *since + DIAL_DEADLINE <= now || gives_way(*since));
+
         let overdue = oldest.into_iter().map(|(_, link)| link);
         let (mute, pending) = overdue.partition(|link| self.awaiting_header.contains_key(link));
         self.end(pending, no_answer_error, now, rng, outputs);

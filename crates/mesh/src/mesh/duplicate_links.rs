@@ -23,7 +23,7 @@ pub(super) enum Survivor {
     Old,
     /// The link that has just completed its handshake.
     New,
-    /// Equal connection UIDs: nobody.
+    /// Both links are closed, because their connection UIDs are equal.
     Neither,
 }
 
@@ -62,7 +62,10 @@ impl Superseded {
         if !old.is_name_authentic() {
             return Survivor::New;
         }
-        let (name, old_uid, new_uid) = (new.remote(), old.features.uid, new.features.uid);
+
+        let name = new.remote();
+        let old_uid = old.features.uid;
+        let new_uid = new.features.uid;
         let is_restarted = old_uid != new_uid && !self.has(name, new_uid);
         let is_replaced = old_uid == new_uid && new.replaces == Some(old.uid);
         let survivor = match new.uid.cmp(&old.uid) {
@@ -71,6 +74,7 @@ impl Superseded {
             std::cmp::Ordering::Equal => Survivor::Neither,
             std::cmp::Ordering::Greater => Survivor::Old,
         };
+
         if survivor == Survivor::New && old_uid != new_uid {
             self.note(name, old_uid);
         }

@@ -70,7 +70,8 @@ impl DuplicateDetector {
     pub(super) fn record(&mut self, duplicate: DuplicatePeer, now: Instant) -> bool {
         let earlier = self.found.as_ref().map(|found| found.since);
         if earlier.is_none() {
-            let (name, whom) = (duplicate.name, duplicate.whom());
+            let name = duplicate.name;
+            let whom = duplicate.whom();
             error!(%name, whom, "another machine has our peer name");
         }
         self.found = Some(Found {

@@ -205,6 +205,7 @@ impl Gossip<'_> {
             return Ok(());
         }
         self.receive_neighbour(id, channel, payload, now)?;
+
         let uid = self.links.ready(id).features.uid;
         let entry = self.topology.peers.get(name);
         if let Some(survivor) = self.links.connection_to(name)
@@ -248,7 +249,7 @@ impl Gossip<'_> {
         Ok(())
     }
 
-    /// Topology from a neighbour: merges it and passes on what it improved.
+    /// Merges topology gossip from a neighbour, and relays the entries that it updated.
     fn receive_topology(
         &mut self,
         id: LinkId,
@@ -261,10 +262,12 @@ impl Gossip<'_> {
             self.topology.collect_soon(now);
             return Ok(());
         }
+
         let (merged, improved) = self.merge_topology(id, payload, now)?;
         if novelty == CacheLookup::New {
             self.topology.merge_cache.set_contested(merged.contested);
         }
+
         if !improved.is_empty() {
             self.pass_on(improved, Some(neighbour), now);
         }
@@ -323,7 +326,7 @@ impl Gossip<'_> {
         Ok(())
     }
 
-    /// Gossip of a channel for its owner.
+    /// Passes a channel's gossip to the owner of that channel.
     fn deliver(&mut self, link: LinkId, channel: String, delivery: Delivery, payload: Vec<u8>) {
         self.outputs.push(MeshOutput::Gossip {
             link,
@@ -333,7 +336,7 @@ impl Gossip<'_> {
         });
     }
 
-    /// Merges a topology payload: what came of it, and what was before.
+    /// Merges a topology payload. Returns the result, and the previous versions of the updated entries.
     fn merge_topology(
         &mut self,
         id: LinkId,
@@ -346,6 +349,7 @@ impl Gossip<'_> {
         let names = update.iter().map(|summary| summary.name);
         let before = topology.peers.entry_versions(names);
         let merged = topology.peers.merge_from(source, &update, now);
+
         if merged.bumped_own {
             topology.announce_soon(now);
         }
@@ -355,6 +359,7 @@ impl Gossip<'_> {
         }
         topology.resolve_short_id_conflict(now, self.rng);
         topology.collect_soon(now);
+
         let improved = merged.updated.iter();
         let changes = improved.map(|name| (*name, before.get(name).copied().unwrap_or_default()));
         let changes = changes.collect();
@@ -370,7 +375,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Hands a unicast to the next hop, as it is.
+    /// Sends an encoded unicast, unchanged, to the next hop.
     fn relay_unicast(
         &mut self,
         channel: &str,
@@ -390,6 +395,7 @@ impl Gossip<'_> {
             .or_else(|| self.topology.gossip_unicast().get(&destination).copied());
         let next_hop = next_hop.filter(|hop| !hop.is_unknown());
         let next_hop = next_hop.ok_or(UnicastError::UnknownDestination(destination))?;
+
         let link = self.links.connection_to(next_hop);
         let link = link.filter(|link| self.links.may_receive(*link, channel));
         let link = link.ok_or(UnicastError::NoConnection(next_hop))?;
@@ -400,7 +406,7 @@ impl Gossip<'_> {
         Ok(())
     }
 
-    /// Returns whether too much waits in the shell for a link, or it is gone.
+    /// Returns whether a link has too many unwritten bytes in the I/O shell, or is closed.
     pub(super) fn is_congested(&self, id: LinkId) -> bool {
         let link = self.links.get(id);
         link.is_none_or(|link| link.unflushed_bytes > CONGESTED_BYTES)
@@ -412,6 +418,7 @@ impl Gossip<'_> {
         // A repeated payload that we rejected must be evaluated again.
         self.topology.merge_cache.clear();
         self.state.deltas.offered.clear();
+
         let next_hops = self.topology.gossip_unicast().clone();
         self.topology.peers.conflicts().set_next_hops(next_hops);
         for channel in self.all_channels() {
@@ -426,6 +433,7 @@ impl Gossip<'_> {
                 self.queue(link, Topic::Neighbour(TOPOLOGY.into()), OutboxItem::State);
             }
         }
+
         self.repeat_conflict_winners(now);
     }
 
@@ -582,7 +590,8 @@ impl Gossip<'_> {
     }
 
     pub(super) fn send_gossip(&mut self, id: LinkId, topic: &Topic, payload: &[u8]) {
-        let (channel, payload) = (topic.channel().to_string(), payload.to_vec());
+        let channel = topic.channel().to_string();
+        let payload = payload.to_vec();
         let message = match *topic {
             Topic::Neighbour(_) => Message::GossipNeighbour {
                 channel,

@@ -58,9 +58,11 @@ impl Mesh {
     /// Restores the topology from a handover, and returns the next version of our entry. Call it first, then
     /// [`Self::resume_link`] for each link, then [`Self::finish_resuming`] with that version.
     pub fn resume(&mut self, from: &mut Reader<'_>) -> Option<u64> {
-        let (all, us) = (topology::decode(from.bytes()?).ok()?, self.config.name);
+        let all = topology::decode(from.bytes()?).ok()?;
+        let us = self.config.name;
         let own = all.iter().find(|entry| entry.name == us)?;
         let short_id = own.short_id.filter(|id| *id < SHORT_IDS)?;
+
         let mut peers = PeerTable::new(us, &self.config.nickname, own.uid, short_id);
         for entry in all.iter().filter(|entry| entry.name != us) {
             peers.try_insert(entry.name, PeerEntry::from_summary(entry));
@@ -74,7 +76,9 @@ impl Mesh {
         let link = self.table.get(id).filter(|link| !link.is_reset())?;
         let ready = link.ready().filter(|ready| ready.is_connection)?;
         let session = ready.session.hand_over()?;
-        let (is_established, listing) = (ready.has_tunnel, ready.listing);
+
+        let is_established = ready.has_tunnel;
+        let listing = ready.listing;
         // A successor that knows no unlisted links must not take over one that the other end may unlist.
         let is_optional = |word: &mut String| {
             let may_go_to_first_release = listing.ours.interest == Interest::Listed
@@ -82,10 +86,12 @@ impl Mesh {
             ALWAYS_OPTIONAL.contains(&word.as_str())
                 || (OPTIONAL.contains(&word.as_str()) && may_go_to_first_release)
         };
+
         let mut features = in_common(&ready.features, &self.config);
         let words = features.weft.iter_mut().map(|weft| &mut weft.capabilities);
         let optional = words.flat_map(|words| words.extract_if(.., is_optional));
         let optional: Vec<String> = optional.collect();
+
         let mut out = Writer::default();
         out.put(&(link.local, link.remote))
             .bytes(&features.encode_v2())
@@ -105,6 +111,13 @@ impl Mesh {
         Some(out)
     }
 
+    /// Returns the passphrase's id for a link from a daemon that did not record it.
+    fn assumed_passphrase_id(&self) -> Option<String> {
+        let current = self.config.password.as_ref();
+        let former = self.config.former_passphrase.clone();
+        former.or_else(|| current.map(|password| password.id.to_string()))
+    }
+
     /// Restores a link from a handover. The returned connection has no data key. Returns `None`, and changes nothing,
     /// if the link uses a feature that we do not announce.
     pub fn resume_link(
@@ -116,12 +129,14 @@ impl Mesh {
         let (local, remote) = from.take()?;
         let features = Features::decode_v2(from.bytes()?).ok()?;
         let session = Session::resume(from.part()??, id.is_outbound())?;
+
         let is_new = self.table.get(id).is_none()
             && self.table.connection_to(features.name).is_none()
             && features.name != self.config.name;
         if !is_new || in_common(&features, &self.config) != features {
             return None;
         }
+
         let mut ready = ReadyLink {
             is_encrypted: session.is_encrypted(),
             session,
@@ -149,7 +164,7 @@ impl Mesh {
             replaces: None,
             reset: None,
             datagram_at: None,
-            // The last may have been almost a whole interval ago.
+            // The last heartbeat may have been sent almost a whole interval ago.
             heartbeat_at: now + HEARTBEAT_INTERVAL / 10,
             probed_at: None,
             tunnel_failed_at: None,
@@ -158,15 +173,16 @@ impl Mesh {
             remote_conn_limit: None,
             ring_diffs: RingDiffState::default(),
         };
+
         let is_established = from.take()?;
-        let passphrase = from.take::<Option<String>>().unwrap_or_else(|| {
-            let own = || self.config.password.as_ref().map(|it| it.id.to_string());
-            self.config.former_passphrase.clone().or_else(own)
-        });
+        let passphrase = from
+            .take::<Option<String>>()
+            .unwrap_or_else(|| self.assumed_passphrase_id());
         self.resume_extensions(&mut ready, &mut from, now);
         if ready.is_encrypted != self.config.password.is_some() {
             return None;
         }
+
         self.topology.peers.pin(&ready.features);
         let link = Link {
             local,
@@ -179,6 +195,7 @@ impl Mesh {
             unflushed_bytes: 0,
             rejection: None,
         };
+
         self.table.insert(id, link);
         self.dials.reserve_id(id);
         let connection = self.links().join(id, now);
@@ -194,6 +211,7 @@ impl Mesh {
             weft.capabilities
                 .extend(optional.into_iter().filter(|word| ours.contains(word)));
         }
+
         ready.punched_port = from.take().flatten();
         if let Some((ours, theirs)) = from.take() {
             ready.listing = Listing::new(
@@ -220,6 +238,7 @@ impl Mesh {
             self.topology.peers.join_backbone();
             self.dials.sparse.resume();
         }
+
         let lost: Option<Vec<_>> = from.take();
         for ((peer, address), age) in lost
             .into_iter()
@@ -239,7 +258,7 @@ impl Mesh {
     pub fn hand_over_name_claim(&self, out: &mut Writer, now: Instant) {
         let age = self.claim.age(now);
         let other = self.duplicate_peer().filter(|_| self.claim.was_refused());
-        let (met, heard) = match other.map(|it| it.evidence.clone()) {
+        let (met, heard) = match other.map(|duplicate| duplicate.evidence.clone()) {
             Some(DuplicateEvidence::Met { nickname, address }) => (Some((nickname, address)), None),
             Some(DuplicateEvidence::Heard { uid }) => (None, Some(uid)),
             None => (None, None),
@@ -260,6 +279,7 @@ impl Mesh {
             None if self.table.connection_count() > 0 => self.claim.set(Standing::Accepted, now),
             None => {}
         }
+
         let evidence = match from.take() {
             Some((Some((nickname, address)), _)) => DuplicateEvidence::Met { nickname, address },
             Some((None, Some(uid))) => DuplicateEvidence::Heard { uid },
@@ -277,9 +297,11 @@ impl Mesh {
         let peers = &mut self.topology.peers;
         peers.bump_version(version.max(peers.own().version));
         let outdated = self.links().end_outdated(now);
+
         self.topology.announce_soon(now);
         self.topology.collect_soon(now);
         self.calculate_routes(now);
+
         for (_, link) in Vec::from_iter(self.table.listed()) {
             self.gossip().sync_new_link(link, true);
             self.gossip().restart_differences(link);
@@ -289,6 +311,7 @@ impl Mesh {
                 self.links().resume_without_tunnel(link, now);
             }
         }
+
         self.links().greet_after_upgrade();
         self.rotation().resume(now);
         self.settle(now);
@@ -299,9 +322,10 @@ impl Mesh {
 /// Returns what the other end announced, less what we do not: a successor that can do more must not use it on this
 /// link. Overlays are in our order, by which messages number them.
 fn in_common(theirs: &Features, ours: &MeshConfig) -> Features {
-    // What follows a colon is each end's own.
+    // The part of a capability after a colon is each end's own value, and is not compared.
     let stem = |word: &String| word.split(':').next().map(str::to_owned);
     let known: Vec<_> = announced_words(ours).iter().map(stem).collect();
+
     let mut common = theirs.clone();
     if let Some(weft) = &mut common.weft {
         weft.capabilities.retain(|word| known.contains(&stem(word)));

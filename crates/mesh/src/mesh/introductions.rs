@@ -34,7 +34,8 @@ const HOPS_MAX: u8 = 16;
 impl Links<'_> {
     /// Keeps a search for each wanted peer to which we have no established connection.
     pub(super) fn follow_unconnected(&mut self, now: Instant) {
-        let (peers, us) = (&self.topology.peers, self.config.name);
+        let peers = &self.topology.peers;
+        let us = self.config.name;
         if self.topology.is_sparse {
             return self.dials.searches.set_peers(
                 us,
@@ -42,9 +43,10 @@ impl Links<'_> {
                 now,
             );
         }
+
         let own = &peers.own().adjacencies;
         let is_wanted =
-            |peer: &PeerName| *peer != us && own.get(peer).is_none_or(|it| !it.established);
+            |peer: &PeerName| *peer != us && own.get(peer).is_none_or(|link| !link.established);
         self.dials
             .searches
             .set_peers(us, peers.names().filter(is_wanted), now);
@@ -58,8 +60,11 @@ impl Links<'_> {
         let must_wait = |peer| {
             let link = table.connection_to(peer).map(|id| table.ready(id));
             is_paused
-                || link.is_some_and(|it| it.punched_port.is_none() || it.tunnel_failed_at.is_none())
+                || link.is_some_and(|link| {
+                    link.punched_port.is_none() || link.tunnel_failed_at.is_none()
+                })
         };
+
         for peer in self
             .dials
             .searches
@@ -84,8 +89,8 @@ impl Links<'_> {
 
     fn receive_hello(&mut self, id: LinkId) {
         let link = self.table.get_mut(id).and_then(|link| link.ready_mut());
-        let link = link.filter(|it| it.between_wefts && !it.has_capability(CAPABILITY));
-        if let Some(weft) = link.and_then(|it| Arc::make_mut(&mut it.features).weft.as_mut()) {
+        let link = link.filter(|link| link.between_wefts && !link.has_capability(CAPABILITY));
+        if let Some(weft) = link.and_then(|link| Arc::make_mut(&mut link.features).weft.as_mut()) {
             weft.capabilities.push(CAPABILITY.to_owned());
             self.send_reach(id, &Message::Hello);
         }
@@ -97,13 +102,15 @@ impl Links<'_> {
         if message == Ok(Message::Hello) {
             self.receive_hello(id);
         }
+
         let sender = self
             .table
             .find_ready(id)
-            .filter(|it| it.has_capability(CAPABILITY));
-        let Some(sender) = sender.map(|it| it.remote()) else {
+            .filter(|link| link.has_capability(CAPABILITY));
+        let Some(sender) = sender.map(|link| link.remote()) else {
             return;
         };
+
         match message {
             Ok(Message::Hello) => {}
             Ok(Message::LinkPreference(preference)) => self.receive_preference(id, preference, now),
@@ -131,10 +138,11 @@ impl Links<'_> {
             .dials
             .searches
             .get_mut(peer)
-            .map_or(0, |it| it.attempts);
+            .map_or(0, |search| search.attempts);
         let introducer = self.choose_introducer(peer, attempts);
         let introducer = introducer.ok_or(RelayReason::NoIntroducer)?;
         let offer = self.offer_by(introducer, false, attempts > 1);
+
         if let Some(search) = self.dials.searches.get_mut(peer) {
             search.offered_port = Some(offer.punch_port);
         }
@@ -153,7 +161,8 @@ impl Links<'_> {
     /// In a sparse mesh any member will do, because it passes the offer on.
     fn choose_introducer(&mut self, peer: PeerName, attempts: u32) -> Option<LinkId> {
         let candidate = |(name, id): (PeerName, LinkId)| {
-            let (entry, own) = (self.topology.peers.get(name)?, self.table.get(id)?.remote);
+            let entry = self.topology.peers.get(name)?;
+            let own = self.table.get(id)?.remote;
             let theirs = match entry.adjacencies.get(&peer) {
                 Some(link) => link.remote_address.parsed()?,
                 None if self.topology.is_sparse && entry.is_backbone_member() && name != peer => {
@@ -166,6 +175,7 @@ impl Links<'_> {
             self.able_link_to(name)
                 .map(|id| (is_inside && attempts % 2 == 1, id))
         };
+
         let mut candidates: Vec<_> = self.table.listed().filter_map(candidate).collect();
         let best = candidates.iter().map(|(rank, _)| *rank).min()?;
         candidates.retain(|(rank, _)| *rank == best);
@@ -197,6 +207,7 @@ impl Links<'_> {
             .ready(id)
             .udp_address
             .filter(|udp| udp.ip() == theirs);
+
         let relayed = Relayed {
             from: sender,
             to: peer,
@@ -204,6 +215,7 @@ impl Links<'_> {
             seen_at: (theirs, udp.map_or(0, |udp| udp.port())),
             hops_left: HOPS_MAX,
         };
+
         if self.pass_offer_on(relayed).is_none() {
             self.send_reach(id, &Message::Declined(peer));
         }
@@ -215,8 +227,8 @@ impl Links<'_> {
             return None;
         }
         if let Some(onward) = self.able_link_to(relayed.to) {
-            let ((theirs, udp_port), yours) =
-                (relayed.seen_at, self.table.get(onward)?.remote.ip());
+            let (theirs, udp_port) = relayed.seen_at;
+            let yours = self.table.get(onward)?.remote.ip();
             let observed = Observed {
                 theirs,
                 udp_port,
@@ -254,6 +266,7 @@ impl Links<'_> {
                 now,
             );
         }
+
         if self.check_willing().is_err() || self.dials.searches.addresses.is_empty() {
             return self.send_reach(introducer, &Message::Decline(peer));
         }
@@ -261,9 +274,12 @@ impl Links<'_> {
         if is_known && !offer.is_reply && self.dials.sparse.accept_link_request(peer, now) {
             self.dials.searches.begin(self.config.name, peer, now);
         }
+
         let searches = &mut self.dials.searches;
         let punch_port = if offer.is_reply {
-            searches.get_mut(peer).and_then(|it| it.offered_port.take())
+            searches
+                .get_mut(peer)
+                .and_then(|search| search.offered_port.take())
         } else if searches.accept_offer(self.config.name, peer, now) {
             // The last hop of a relayed offer may be behind our own NAT, and not see our public address.
             let chosen = self
@@ -278,6 +294,7 @@ impl Links<'_> {
         } else {
             None
         };
+
         if let Some(punch_port) = punch_port {
             self.punch(peer, offer, observed, punch_port, now);
             self.dial_addresses(peer, offer, observed, now);
@@ -298,10 +315,11 @@ impl Links<'_> {
             yours,
             udp_port,
         } = observed;
+
         // Without NAT, whatever blocks the router port is a firewall that somebody wants.
         let has_nat =
             !offer.addresses.contains(&theirs) || !self.dials.searches.addresses.contains(&yours);
-        // Behind the same NAT, the LAN has the first try.
+        // Behind the same NAT, the LAN addresses are tried first.
         let is_useful =
             has_nat && theirs.is_ipv4() == yours.is_ipv4() && (theirs != yours || offer.is_retry);
         if !is_useful
@@ -311,10 +329,12 @@ impl Links<'_> {
         {
             return;
         }
+
         let remote = SocketAddr::new(theirs, offer.punch_port);
         if let Some(search) = self.dials.searches.get_mut(peer) {
             search.note_punch(remote, if udp_port == 0 { offer.port } else { udp_port });
         }
+
         info!(conn = %format!("->[{remote}]"), %peer, "attempting connection through NAT");
         let link = offer
             .is_reply
@@ -325,7 +345,7 @@ impl Links<'_> {
 
     /// Dials the peer's own addresses, but not the one at which it is seen: discovery dials that.
     fn dial_addresses(&mut self, peer: PeerName, offer: &Offer, observed: Observed, now: Instant) {
-        // Behind another NAT they are probably those of strangers at our site, so the simultaneous open has the first try.
+        // Behind another NAT they are probably those of strangers at our site, so the simultaneous open is tried first.
         let is_elsewhere =
             !offer.addresses.contains(&observed.theirs) && observed.theirs != observed.yours;
         for &ip in offer
@@ -344,6 +364,7 @@ impl Links<'_> {
             {
                 continue;
             }
+
             let remote = SocketAddr::new(ip, offer.port);
             info!(conn = %format!("->[{remote}]"), %peer, "attempting connection to an address of the peer");
             let link = Some(self.dials.expect(attempt(peer, remote), now));
@@ -356,11 +377,11 @@ impl Links<'_> {
     }
 
     fn may_dial(&mut self, peer: PeerName, ip: IpAddr, now: Instant) -> bool {
-        let shaking = self
+        let handshakes = self
             .table
             .iter()
             .filter(|(_, link)| link.expected.is_from_introduction() && link.ready().is_none());
-        shaking.count() + self.dials.introduction_dial_count() < DIALS_BURST as usize
+        handshakes.count() + self.dials.introduction_dial_count() < DIALS_BURST as usize
             && self.dials.searches.may_dial(peer, ip, now)
     }
 
@@ -370,7 +391,7 @@ impl Links<'_> {
         }
     }
 
-    /// Returns our connection to a peer, if that understands the channel.
+    /// Returns our connection to a peer, if that peer understands the channel.
     pub(super) fn able_link_to(&self, peer: PeerName) -> Option<LinkId> {
         let link = self.table.connection_to(peer);
         link.filter(|id| self.table.ready(*id).has_capability(CAPABILITY))

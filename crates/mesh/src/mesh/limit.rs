@@ -35,19 +35,15 @@ impl Links<'_> {
     pub(super) fn check_room(&self) -> Result<(), String> {
         const RESERVE: usize = 16;
         let limit = self.config.conn_limit;
-        let total_max = UNLISTED_MAX
-            + (self.table.listed().count() + RESERVE).min(if limit == 0 {
-                usize::MAX
-            } else {
-                limit
-            });
-        match (
-            self.topology.is_sparse,
-            self.table.connection_count() < total_max,
-        ) {
-            (false, _) => self.check_limit(),
-            (true, true) => Ok(()),
-            (true, false) => Err(no_direct_room()),
+        let listed_max = if limit == 0 { usize::MAX } else { limit };
+        let total_max = UNLISTED_MAX + (self.table.listed().count() + RESERVE).min(listed_max);
+
+        if !self.topology.is_sparse {
+            self.check_limit()
+        } else if self.table.connection_count() < total_max {
+            Ok(())
+        } else {
+            Err(no_direct_room())
         }
     }
 
@@ -65,6 +61,7 @@ impl Links<'_> {
         let Some(victim) = victim.flatten() else {
             return false;
         };
+
         self.dials.visitors.retain(|visitor| *visitor != name);
         info!(conn = %self.table.label(victim), "closing a redundant connection to make room for a new peer");
         self.say_full(victim);
@@ -76,7 +73,8 @@ impl Links<'_> {
     /// Remembers a newcomer that is let in for a moment only.
     pub(super) fn note_visit(&mut self, id: LinkId) {
         const VISITORS_MAX: usize = 256;
-        let (name, visitors) = (self.table.ready(id).remote(), &mut self.dials.visitors);
+        let name = self.table.ready(id).remote();
+        let visitors = &mut self.dials.visitors;
         visitors.retain(|visitor| *visitor != name);
         visitors.truncate(VISITORS_MAX - 1);
         visitors.push_front(name);
@@ -103,16 +101,14 @@ impl Links<'_> {
         }
     }
 
-    /// Returns a connection to a Weft that other neighbours lead to as well, and of those the one that most of them are
+    /// Returns a connection to a Weft peer that other neighbours lead to as well, and of those the one that most of them are
     /// connected to. Peers that the operator named are kept.
     fn most_redundant(&self) -> Option<LinkId> {
-        let (peers, named) = (
-            &self.topology.peers,
-            self.dials.scheduler.direct_addresses(),
-        );
+        let peers = &self.topology.peers;
+        let named = self.dials.scheduler.direct_addresses();
         let works = |from: PeerName, to: PeerName| {
             let adjacency = peers.get(from).and_then(|peer| peer.adjacencies.get(&to));
-            adjacency.is_some_and(|it| it.established)
+            adjacency.is_some_and(|adjacency| adjacency.established)
         };
         let neighbours: Vec<PeerName> = self
             .table
@@ -120,6 +116,7 @@ impl Links<'_> {
             .map(|(name, _)| name)
             .filter(|name| works(peers.own_name(), *name))
             .collect();
+
         // The parts into which the network would fall without this peer, each named after one neighbour.
         let mut parts = BTreeMap::new();
         for &first in &neighbours {
@@ -135,6 +132,7 @@ impl Links<'_> {
                 }
             }
         }
+
         let detours = |name: PeerName| {
             let others = neighbours
                 .iter()
@@ -143,6 +141,7 @@ impl Links<'_> {
                 .map(|other| 1 + usize::from(works(*other, name)))
                 .sum::<usize>()
         };
+
         let candidates = self.table.listed().filter_map(|(name, id)| {
             let is_in_use = self.topology.is_sparse
                 && (self.dials.sparse.has_traffic(name)
@@ -161,7 +160,7 @@ impl Links<'_> {
     }
 }
 
-/// Returns the error for one more unlisted link than there may be.
+/// Returns the error text for a link that exceeds the limit on unlisted links.
 pub(super) fn no_direct_room() -> String {
     format!("{FULL_HERE} ({UNLISTED_MAX} direct connections)")
 }

@@ -36,10 +36,8 @@ impl Links<'_> {
         let members = self.follow_size(now);
         if self.dials.sparse.is_sparse() {
             let state = |(peer, id)| (peer, self.table.ready(id).is_established);
-            let (connected, room) = (
-                Connected::from_iter(self.table.connections().map(state)),
-                self.table.unlisted_room(),
-            );
+            let connected = Connected::from_iter(self.table.connections().map(state));
+            let room = self.table.unlisted_room();
             self.dials
                 .sparse
                 .choose_peers(&self.topology.peers, &members, &connected, room, now);
@@ -47,6 +45,7 @@ impl Links<'_> {
         if self.config.may_be_sparse() {
             self.heal(now);
         }
+
         let mut forest = None;
         let links = Vec::from_iter(self.table.connections());
         let interests = Vec::from_iter(
@@ -58,6 +57,7 @@ impl Links<'_> {
             .into_iter()
             .filter_map(|(id, interest)| self.apply(id, interest, now))
             .collect();
+
         self.follow_unconnected(now);
         self.dials.request_scan();
         listed
@@ -65,22 +65,23 @@ impl Links<'_> {
 
     /// Marks our entry in a large network, and decides whether the mesh is sparse. Returns the members.
     fn follow_size(&mut self, now: Instant) -> Vec<PeerName> {
-        let (topology, sparse) = (&mut *self.topology, &mut self.dials.sparse);
+        let topology = &mut *self.topology;
+        let sparse = &mut self.dials.sparse;
         if self.config.may_be_sparse()
             && topology.peers.len() > FULL_MESH_MAX
             && topology.peers.join_backbone()
         {
             topology.announce_soon(now);
         }
+
         // A newcomer that a full peer has turned away reaches nobody yet.
-        let (graph, is_outside) = (
-            topology.peers.graph(),
-            topology.peers.own().adjacencies.is_empty(),
-        );
+        let graph = topology.peers.graph();
+        let is_outside = topology.peers.own().adjacencies.is_empty();
         let is_reached = graph.listed.reachable_from(graph.own_index);
         let members = (0..graph.names.len())
             .filter(|peer| graph.is_backbone_member[*peer] && (is_outside || is_reached[*peer]));
         let members = Vec::from_iter(members.map(|peer| graph.names[peer]));
+
         sparse.update_mode(
             &topology.peers,
             self.config.may_be_sparse().then_some(members.len()),
@@ -103,6 +104,7 @@ impl Links<'_> {
         for (peer, address) in self.topology.lost_majority.drain(..) {
             self.dials.sparse.repair.note_lost(peer, address, now);
         }
+
         let outbound = self.table.connections().filter(|(_, id)| id.is_outbound());
         let situation = NetworkState {
             peers: &self.topology.peers,
@@ -114,6 +116,7 @@ impl Links<'_> {
             port: self.config.port,
             is_sparse: self.topology.is_sparse,
         };
+
         for (address, expected) in self.dials.sparse.repair.review(&situation, now, self.rng) {
             self.dials.scheduler.dial_once_at(address, expected, now);
         }
@@ -147,7 +150,8 @@ impl Links<'_> {
 
     /// Returns what the dial scheduler may dial.
     pub(super) fn restriction(&self) -> DialRestriction {
-        let (sparse, peers) = (&self.dials.sparse, &self.topology.peers);
+        let sparse = &self.dials.sparse;
+        let peers = &self.topology.peers;
         let missing = sparse
             .to_dial
             .iter()
@@ -171,10 +175,12 @@ impl Links<'_> {
         id: LinkId,
         forest: &mut Option<SpanningForest>,
     ) -> Interest {
-        let (sparse, link) = (&self.dials.sparse, self.table.ready(id));
+        let sparse = &self.dials.sparse;
+        let link = self.table.ready(id);
         if !sparse.is_sparse() || !link.has_capability(CAPABILITY) {
             return Interest::Listed;
         }
+
         // A new link is listed only once it works, which saves all peers one change of each entry.
         let may_connect = link.is_established || link.listing.is_listed;
         if sparse.backbone.contains(&peer) || sparse.repair.keeps_link_to(peer) {
@@ -184,17 +190,20 @@ impl Links<'_> {
                 Interest::Traffic
             };
         }
+
         let graph = self.topology.peers.graph();
         // The members stay connected among themselves, because other peers do not relay all their messages.
         let forest = forest.get_or_insert_with(|| {
-            let (is_member, edges) = (&graph.is_backbone_member, graph.mutually_established());
+            let is_member = &graph.is_backbone_member;
+            let edges = graph.mutually_established();
             let links = (0..edges.len())
-                .flat_map(|one| edges.neighbours_of(one).map(move |other| (one, other)));
+                .flat_map(|from| edges.neighbours_of(from).map(move |to| (from, to)));
             SpanningForest::new(
                 &graph.names,
-                links.filter(|(one, other)| one < other && is_member[*one] && is_member[*other]),
+                links.filter(|(from, to)| from < to && is_member[*from] && is_member[*to]),
             )
         });
+
         if may_connect
             && graph
                 .index(peer)
@@ -211,7 +220,8 @@ impl Links<'_> {
     /// Tells the other end what we want, and lists, unlists or ends the link. Returns as [`Self::review`] does.
     fn apply(&mut self, id: LinkId, interest: Interest, now: Instant) -> Option<(LinkId, bool)> {
         let link = self.table.ready(id);
-        let (peer, before) = (link.remote(), link.listing);
+        let peer = link.remote();
+        let before = link.listing;
         let mut listing = before;
         listing.ours = LinkPreference {
             interest,
@@ -220,6 +230,7 @@ impl Links<'_> {
         listing.is_listed = listing.interest() == Interest::Listed;
         listing.unwanted_since =
             (listing.interest() == Interest::None).then(|| before.unwanted_since.unwrap_or(now));
+
         let is_new = listing.is_listed && !before.is_listed;
         if is_new
             && !self.dials.sparse.has_traffic(peer)
@@ -229,6 +240,7 @@ impl Links<'_> {
             self.end(id, &error, CloseReason::ConnLimit, now);
             return None;
         }
+
         let is_fresh = !listing.is_listed
             && !self.dials.sparse.backbone.contains(&peer)
             && before.ours.interest == Interest::None
@@ -242,6 +254,7 @@ impl Links<'_> {
             self.end(id, &no_direct_room(), CloseReason::ConnLimit, now);
             return None;
         }
+
         if listing.ours != before.ours && link.has_capability(CAPABILITY) {
             let from = (self.config.name, wire::reach::CHANNEL);
             self.table.send_to_neighbour(
@@ -251,6 +264,7 @@ impl Links<'_> {
                 self.outputs,
             );
         }
+
         self.table.ready_mut(id).listing = listing;
         if is_new {
             self.topology.peers.pin(&self.table.ready(id).features);
@@ -260,32 +274,32 @@ impl Links<'_> {
             self.table.ready_mut(id).ring_diffs.forget_bases();
             self.unlist(peer, now);
         }
+
         if listing
             .unwanted_since
             .is_some_and(|since| self.dials.sparse.check_deadline(since + LINGER, now))
         {
             self.end(id, UNUSED, CloseReason::Unused, now);
         }
-        is_new.then(|| {
-            (
-                id,
-                !self.topology.established().unicast().contains_key(&peer),
-            )
-        })
+
+        if !is_new {
+            return None;
+        }
+        let is_news = !self.topology.established().unicast().contains_key(&peer);
+        Some((id, is_news))
     }
 
     /// Adds a connection to our entry.
     pub(super) fn list(&mut self, id: LinkId, now: Instant) {
-        let (link, ready) = (
-            self.table.get(id).expect("our connections have links"),
-            self.table.ready(id),
-        );
+        let link = self.table.get(id).expect("our connections have links");
+        let ready = self.table.ready(id);
         // Others would dial the remote port of an outbound link, and after a simultaneous open nobody listens there.
         let is_dialled = id.is_outbound() && ready.punched_port.is_none();
         let adjacency = Adjacency {
             established: ready.is_established,
             ..Adjacency::new(link.remote, is_dialled)
         };
+
         self.topology.withhold_short_id(now);
         self.topology
             .peers

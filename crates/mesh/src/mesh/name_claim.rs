@@ -82,7 +82,8 @@ impl NameClaim {
 
     /// Changes our standing, as of `since`.
     pub(super) const fn set(&mut self, standing: Standing, since: Instant) {
-        (self.standing, self.since) = (standing, since);
+        self.standing = standing;
+        self.since = since;
     }
 
     /// Pauses address allocation while a new daemon has reached a peer that has not accepted it yet.

@@ -20,7 +20,8 @@ impl Mesh {
     /// Adds direct peers; with `replace` forgets all earlier ones first. Those not connected are
     /// dialled at once.
     pub fn connect(&mut self, peers: Vec<DirectPeer>, replace: bool, now: Instant) {
-        let (rng, outputs) = (&mut self.rng, &mut self.outputs);
+        let rng = &mut self.rng;
+        let outputs = &mut self.outputs;
         self.dials.cancel_old_dials(&peers, now, rng, outputs);
         let changed = self.dials.scheduler.connect(peers, replace, now);
         self.direct_peers_touched(changed, now);
@@ -224,7 +225,7 @@ impl Mesh {
             is_swapped: config
                 .secondary
                 .as_ref()
-                .map(|it| it.is_swapped || self.rotation.is_swapped()),
+                .map(|secondary| secondary.is_swapped || self.rotation.is_swapped()),
             is_primary_replaced: config.former_passphrase.as_ref().is_some_and(|id| {
                 config.password.is_some() && config.is_secondary(id) != Some(false)
             }),
@@ -270,6 +271,7 @@ impl Mesh {
                     .take(PEERS_MAX),
             );
         }
+
         let on_our_port = told.iter().filter(|told| told.port() == self.config.port);
         MeshCounts {
             peers: self.topology.peers.len(),
@@ -285,11 +287,11 @@ impl Mesh {
         }
     }
 
-    /// Returns where peers listen that we are connected to, and those the operator gave.
+    /// Returns the listening addresses of connected peers, and the addresses that the operator gave.
     fn met_addresses(&self) -> BTreeSet<SocketAddr> {
         let connected = self.table.connections().filter_map(|(_, id)| {
             let remote = self.table.get(id)?.remote;
-            // Who dialled us did so from any port.
+            // The source port of an inbound link is not the port at which the peer listens.
             let port = if id.is_outbound() && self.table.ready(id).punched_port.is_none() {
                 remote.port()
             } else {

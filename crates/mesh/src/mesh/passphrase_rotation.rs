@@ -76,7 +76,7 @@ impl RotationState {
 
     /// Returns whether our report says that the secondary passphrase is the old one.
     pub(super) fn is_swapped(&self) -> bool {
-        self.own.is_some_and(|it| it.is_swapped)
+        self.own.is_some_and(|report| report.is_swapped)
     }
 
     /// Notices that connections have come or gone.
@@ -100,7 +100,8 @@ impl RotationState {
 
     /// Stores a report, and has it sent to all neighbours but its sender.
     fn store(&mut self, report: Report, sender: Option<LinkId>, now: Instant) {
-        let (key, reports) = ((report.name, report.uid), Arc::make_mut(&mut self.reports));
+        let key = (report.name, report.uid);
+        let reports = Arc::make_mut(&mut self.reports);
         reports.by_peer.insert(key, (report, now));
         reports.changed_at = Some(now);
         let others = self
@@ -156,17 +157,20 @@ impl Rotation<'_> {
                 );
             }
         };
+
         let neighbour = self.state.neighbours.entry(link).or_default();
         match message {
             Message::Hello => {
                 neighbour.is_greeted = false;
-                // It must outdo the report of its predecessor, even if no change is under way any more.
+                // The neighbour must supersede its predecessor's report, even if the rotation is over.
                 neighbour
                     .unsent
                     .insert((source, self.links.ready(link).features.uid));
             }
             Message::Reports(reports) => {
-                reports.into_iter().for_each(|it| self.merge(link, it, now))
+                for report in reports {
+                    self.merge(link, report, now);
+                }
             }
             Message::Request | Message::Offer(_) | Message::Answer(..) | Message::Confirm(..) => {
                 if let Some(reply) = neighbour.comparer.receive(message, link.is_outbound()) {
@@ -174,19 +178,20 @@ impl Rotation<'_> {
                 }
             }
         }
+
         self.state.wake(now + BATCH);
     }
 
     fn merge(&mut self, link: LinkId, report: Report, now: Instant) {
-        let (key, order) = ((report.name, report.uid), |it: &Report| {
-            (it.version, it.epoch)
-        });
+        let key = (report.name, report.uid);
+        let order = |report: &Report| (report.version, report.epoch);
         let known = self
             .state
             .reports
             .by_peer
             .get(&key)
             .map(|(known, _)| order(known));
+
         if known > Some(order(&report)) {
             self.state
                 .neighbours
@@ -206,7 +211,8 @@ impl Rotation<'_> {
     fn make_room(&mut self) -> bool {
         let has_room = |state: &RotationState| state.reports.by_peer.len() < REPORTS_MAX;
         if !has_room(self.state) {
-            let (peers, reports) = (self.peers, Arc::make_mut(&mut self.state.reports));
+            let peers = self.peers;
+            let reports = Arc::make_mut(&mut self.state.reports);
             reports.by_peer.retain(|key, _| is_present(peers, key));
             for neighbour in self.state.neighbours.values_mut() {
                 neighbour
@@ -222,7 +228,9 @@ impl Rotation<'_> {
         self.state.due = None;
         let able = self.able_links();
         self.state.neighbours.retain(|link, _| able.contains(link));
-        let (own_key, peers) = ((self.config.name, self.peers.own().uid), self.peers);
+
+        let own_key = (self.config.name, self.peers.own().uid);
+        let peers = self.peers;
         let live = self.state.reports.by_peer.iter();
         let live =
             live.filter(|(key, (_, at))| is_present(peers, key) || now < *at + UNCONFIRMED_MAX);
@@ -232,12 +240,14 @@ impl Rotation<'_> {
             || live
                 .iter()
                 .any(|(key, has_secondary)| *has_secondary && *key != own_key);
+
         if is_active || self.state.own.is_some() || self.state.former_version.is_some() {
             for link in able {
                 self.state.neighbours.entry(link).or_default();
             }
             self.update_own(now);
         }
+
         for link in Vec::from_iter(self.state.neighbours.keys().copied()) {
             let neighbour = self.state.neighbours.entry(link).or_default();
             if is_active && !neighbour.is_greeted {
@@ -264,10 +274,11 @@ impl Rotation<'_> {
                     .config
                     .secondary
                     .as_ref()
-                    .is_some_and(|it| it.is_swapped),
+                    .is_some_and(|secondary| secondary.is_swapped),
                 has_mismatch: false,
             }
         });
+
         own.has_mismatch = false;
         for (link, neighbour) in &self.state.neighbours {
             let features = &self.links.ready(*link).features;
@@ -280,6 +291,7 @@ impl Rotation<'_> {
                 neighbour.comparer.apply(&mut own, theirs);
             }
         }
+
         let former = self.state.former_version.take();
         if self.state.own != Some(own) || former.is_some() {
             own.version = own.version.max(former.unwrap_or(0)).saturating_add(1);
@@ -293,10 +305,11 @@ impl Rotation<'_> {
         if self
             .links
             .get(link)
-            .is_some_and(|it| it.unflushed_bytes > CONGESTED_BYTES)
+            .is_some_and(|link| link.unflushed_bytes > CONGESTED_BYTES)
         {
             return self.state.wake(now + CONGESTION_PAUSE);
         }
+
         let RotationState {
             own,
             reports,
@@ -308,6 +321,7 @@ impl Rotation<'_> {
         } = neighbours.entry(link).or_default();
         let unsent = std::mem::take(unsent).into_iter();
         let unsent = Vec::from_iter(unsent.filter_map(|key| Some(reports.by_peer.get(&key)?.0)));
+
         let terms = own.map(|own| comparison::Terms {
             config: self.config,
             epoch: own.epoch,
@@ -318,18 +332,20 @@ impl Rotation<'_> {
         if let Some(at) = comparer.due().filter(|_| own.is_some()) {
             self.state.wake(at);
         }
-        let reports = (!unsent.is_empty()).then_some(Message::Reports(unsent));
-        reports
-            .into_iter()
-            .chain(step)
-            .for_each(|message| self.send(link, &message));
+
+        if !unsent.is_empty() {
+            self.send(link, &Message::Reports(unsent));
+        }
+        if let Some(message) = step {
+            self.send(link, &message);
+        }
     }
 
     /// Returns whether a link is a connection to a Weft peer with a passphrase.
     fn is_able(&self, link: LinkId) -> bool {
         self.links
             .find_ready(link)
-            .is_some_and(|it| it.is_connection && it.between_wefts && it.is_encrypted)
+            .is_some_and(|ready| ready.is_connection && ready.between_wefts && ready.is_encrypted)
     }
 
     fn able_links(&self) -> BTreeSet<LinkId> {

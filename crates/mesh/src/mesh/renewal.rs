@@ -20,9 +20,10 @@ impl Mesh {
             let id = self
                 .table
                 .get(link)
-                .and_then(|it| it.passphrase_id.as_ref());
+                .and_then(|link| link.passphrase_id.as_ref());
             id.and_then(|id| self.config.is_secondary(id)) == Some(true)
         };
+
         let working = self
             .table
             .connections()
@@ -31,6 +32,7 @@ impl Mesh {
         if new.is_empty() {
             old.truncate(old.len().div_ceil(2));
         }
+
         for &(_, link) in &old {
             self.rotation
                 .draining
@@ -43,6 +45,7 @@ impl Mesh {
         for (_, link) in Vec::from_iter(self.table.listed().filter(|_| !old.is_empty())) {
             self.gossip().send_own_entry(link);
         }
+
         self.settle(now);
         old.into_iter().map(|(peer, _)| peer).collect()
     }
@@ -52,9 +55,9 @@ impl Mesh {
         let drained = self.rotation.draining.extract_if(.., |_, at| *at <= now);
         for (link, _) in Vec::from_iter(drained) {
             if let Some(peer) = self.table.remote(link) {
-                let why = "it is being replaced by one with the primary passphrase";
+                let error = "it is being replaced by one with the primary passphrase";
                 self.links()
-                    .end(link, why, CloseReason::PassphraseRemoved(peer), now);
+                    .end(link, error, CloseReason::PassphraseRemoved(peer), now);
             }
         }
     }

@@ -17,7 +17,7 @@ impl Gossip<'_> {
         let differences = self
             .differences(id)
             .filter(|_| is_sent_as_diff(channel, message.len()));
-        match differences.and_then(|it| it.encode(message)) {
+        match differences.and_then(|state| state.encode(message)) {
             Some(difference) => self.send_difference(id, difference),
             None => self.links.send_encoded(id, message, self.outputs),
         }
@@ -33,21 +33,25 @@ impl Gossip<'_> {
         if received.is_large_ring && self.differences(id).is_some_and(RingDiffState::suspend) {
             self.restart_differences(id);
         }
+
         let payload = match &received.message {
             Ok(Message::GossipUnicast {
                 channel, payload, ..
             }) if channel == CHANNEL => payload,
             Ok(_) | Err(_) => return Some(received),
         };
+
         let arrival = self.differences(id)?.receive(payload, now);
-        // Only links within the connection limit may cost us a base.
+        // Only links within the connection limit may keep a diff base in memory.
         let link = self.links.ready_mut(id);
         if !link.is_connection || link.listing.interest() != wire::reach::Interest::Listed {
             link.ring_diffs.forget_bases();
         }
+
         match arrival {
             DiffOutcome::Message(bytes) => {
-                return Some(ReceivedMessage::decode(bytes.into())).filter(|it| it.is_large_ring);
+                return Some(ReceivedMessage::decode(bytes.into()))
+                    .filter(|message| message.is_large_ring);
             }
             DiffOutcome::Unusable => self.restart_differences(id),
             DiffOutcome::ResetRequested(channel) => {

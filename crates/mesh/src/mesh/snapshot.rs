@@ -106,7 +106,7 @@ impl MeshSnapshot {
     pub fn own_status(&self, now: Instant) -> MeshStatus {
         let own = self.own();
         let connections = self.connections.iter();
-        let by_3 = connections
+        let on_version_3 = connections
             .clone()
             .filter(|link| link.protocol_version == 3);
         MeshStatus {
@@ -114,7 +114,7 @@ impl MeshSnapshot {
             nickname: own.nickname.clone(),
             uid: own.uid,
             protocol_versions: self.protocol_versions,
-            all_use_version_3: self.peers.len() > 1 && by_3.count() == self.peers.len() - 1,
+            all_use_version_3: self.peers.len() > 1 && on_version_3.count() == self.peers.len() - 1,
             encryption: self.encryption,
             is_primary_replaced: self.is_primary_replaced,
             is_swapped: self.is_swapped,
@@ -166,6 +166,7 @@ impl MeshSnapshot {
         let mut reasons = BTreeMap::from_iter(
             others.filter_map(|(peer, _)| Some((*peer, self.default_relay_reason?))),
         );
+
         for &(peer, reason) in &self.relay_reasons {
             reasons.insert(
                 peer,
@@ -176,13 +177,14 @@ impl MeshSnapshot {
                 },
             );
         }
+
         for link in &self.connections {
             if link.established && self.default_relay_reason.is_some() {
                 reasons.remove(&link.features.name);
             }
             reasons
                 .entry(link.features.name)
-                .and_modify(|it| *it = RelayReason::NoTunnel);
+                .and_modify(|reason| *reason = RelayReason::NoTunnel);
             if link.is_detoured {
                 reasons.insert(link.features.name, RelayReason::PacketLoss);
             }
@@ -207,17 +209,18 @@ impl SharedConnection {
             remote: features.name,
             remote_nickname: printable(&features.nickname),
             remote_address: self.remote_address,
-            outbound: adjacency.map_or_else(|| self.link.is_outbound(), |it| it.outbound),
+            outbound: adjacency
+                .map_or_else(|| self.link.is_outbound(), |adjacency| adjacency.outbound),
             established: self.established,
             is_detoured: self.is_detoured,
             response: self
                 .silence
-                .map_or(Response::Responding, |it| it.response(now)),
+                .map_or(Response::Responding, |silence| silence.response(now)),
             is_listed: adjacency.is_some(),
             data_encrypted: self.data_encrypted,
             protocol_version: self.protocol_version,
             weft: features.weft.as_ref().map(|weft| {
-                // The age is that of the handshake, and no capability.
+                // The age describes the moment of the handshake, and is not a capability.
                 let words = weft
                     .capabilities
                     .iter()
@@ -228,7 +231,7 @@ impl SharedConnection {
     }
 }
 
-/// Returns an entry as users may see it: peers choose their texts.
+/// Returns an entry with its strings made printable, because remote peers choose them.
 fn shown_peer((name, peer): &(PeerName, Arc<PeerEntry>)) -> PeerSummary {
     let mut shown = peer.to_summary(*name);
     shown.nickname = printable(&shown.nickname);

@@ -118,7 +118,7 @@ impl LinkTable {
     /// Returns the peers of the connections that both ends have called established to each other, listed or not.
     pub(super) fn confirmed(&self) -> impl Iterator<Item = PeerName> + '_ {
         let all = self.connections.values().map(|id| self.ready(*id));
-        all.filter(|it| it.is_established && it.listing.theirs.is_established)
+        all.filter(|link| link.is_established && link.listing.theirs.is_established)
             .map(ReadyLink::remote)
     }
 

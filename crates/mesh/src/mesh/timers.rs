@@ -26,31 +26,31 @@ pub(super) struct Timers<'a> {
 /// The timers of the mesh.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TimerKind {
-    /// Links that were silent too long, and heartbeats.
+    /// Link timeouts and heartbeats.
     Links,
     /// The next probe for a stale link.
     StaleProbe,
-    /// Dials nobody answered.
+    /// The timeout of unanswered dials.
     Dials,
     /// The expiry of a duplicate peer.
     DuplicatePeer,
     /// Checks of peer names.
     NameClaim,
-    /// Routes of the data plane.
+    /// The calculation of the data plane's routes.
     Routes,
-    /// Which links a large network needs.
+    /// The review of which links a large network needs.
     Review,
-    /// Peers that cannot be reached.
+    /// The garbage collection of unreachable peers.
     Collection,
-    /// A short id that is withheld.
+    /// The claim of a withheld short id.
     ShortId,
-    /// What changed in our own entry.
+    /// The announcement of changes to our own entry.
     Announcement,
     /// Topology deltas and digest comparisons.
     Deltas,
-    /// Complete state of all channels.
+    /// The periodic gossip of every channel's complete state.
     Gossip,
-    /// Addresses to be dialled.
+    /// The next scan for addresses to dial.
     Targets,
     /// Introductions to peers that are reached only through others.
     Searches,

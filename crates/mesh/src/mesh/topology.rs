@@ -18,7 +18,7 @@ use crate::link::ReadyLink;
 use crate::peers::{ChangedEntries, MergeCache, PeerTable};
 use crate::routes::{Routes, gossip_broadcast, has_established_route, next_hops};
 
-/// How long after a change of ours it is announced, so that several go together.
+/// How long after a change of our entry it is announced, so that several changes are batched.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
 /// The same in a sparse mesh, where the routes of others depend on our links.
 const SPARSE_ANNOUNCE_DELAY: Duration = Duration::from_millis(250);
@@ -123,6 +123,7 @@ impl Topology {
             Some(adjacency.established)
         };
         let is_mutual = [says(us, neighbour), says(neighbour, us)] == [Some(true); 2];
+
         if is_mutual
             && !(self.is_sparse && self.established.unicast().contains_key(&neighbour))
             && self.established.unicast().get(&neighbour) != Some(&neighbour)
@@ -233,15 +234,23 @@ impl Topology {
         if self.lost_neighbours.len() == LOST_NEIGHBOURS_MAX {
             self.lost_neighbours.pop_front();
         }
-        let entry = self.peers.get(name).map(|it| (it.uid, it.version));
-        let entry = entry.map(|(uid, version)| KnownEntry { name, uid, version });
-        self.lost_neighbours.extend(entry);
+
+        if let Some(entry) = self.peers.get(name) {
+            self.lost_neighbours.push_back(KnownEntry {
+                name,
+                uid: entry.uid,
+                version: entry.version,
+            });
+        }
     }
 
     /// Removes and returns what [`Self::note_lost_neighbour`] remembered.
     pub(super) fn take_lost_neighbour(&mut self, name: PeerName) -> Option<KnownEntry> {
-        let at = self.lost_neighbours.iter().position(|it| it.name == name)?;
-        self.lost_neighbours.remove(at)
+        let index = self
+            .lost_neighbours
+            .iter()
+            .position(|entry| entry.name == name)?;
+        self.lost_neighbours.remove(index)
     }
 
     /// Schedules the garbage collection of unreachable peers.
@@ -260,21 +269,24 @@ impl Topology {
         if self.is_sparse {
             self.sample_majority(rng);
         }
+
         let removed = self.peers.collect_garbage();
         if removed.is_empty() {
             return;
         }
+
         self.merge_cache.clear();
         for (_, label) in &removed {
             info!("Removed unreachable peer {label}");
         }
         let names = removed.into_iter().map(|(name, _)| name).collect();
         outputs.push(MeshOutput::PeersRemoved(names));
+
         self.resolve_short_id_conflict(now, rng);
         self.request_routes(now);
     }
 
-    /// If most peers are about to be forgotten, keeps the ways to a few. Our neighbours may all have stopped together.
+    /// If most peers are about to be forgotten, keeps the addresses of a few. Our neighbours may all have stopped together.
     fn sample_majority(&mut self, rng: &mut StdRng) {
         const SAMPLE: usize = 8;
         let graph = self.peers.graph();
@@ -286,18 +298,18 @@ impl Topology {
             all.filter(|(_, is_reached)| !is_reached)
                 .map(|(name, _)| *name),
         );
+
         if 2 * lost.len() > graph.names.len() {
             lost.shuffle(rng);
-            let way = |peer: PeerName| {
-                Some((
-                    peer,
-                    self.peers
-                        .links_to(peer)
-                        .find(|link| link.outbound)?
-                        .listen_address(0)?,
-                ))
+            let with_address = |peer: PeerName| {
+                let link = self.peers.links_to(peer).find(|link| link.outbound)?;
+                Some((peer, link.listen_address(0)?))
             };
-            self.lost_majority = lost.into_iter().filter_map(way).take(SAMPLE).collect();
+            self.lost_majority = lost
+                .into_iter()
+                .filter_map(with_address)
+                .take(SAMPLE)
+                .collect();
         }
     }
 
@@ -316,10 +328,12 @@ impl Topology {
             if is_alone || deadline <= now || self.peers.iter().all(|(_, peer)| peer.version > 0) {
                 self.peers.claim_short_id(rng);
                 self.is_short_id_unchecked = is_alone;
-                (self.due.short_id, self.has_new_claim) = (None, true);
+                self.due.short_id = None;
+                self.has_new_claim = true;
                 self.announce_soon(now);
             }
         }
+
         if self.peers.resolve_short_id_conflict(rng) {
             self.announce_soon(now);
         }

@@ -32,7 +32,7 @@ pub(crate) const BUMP_VERSION_LIMIT: u64 = 1 << 47;
 const SMALL_LEAD: u64 = 1 << 20;
 /// How long a neighbour has to contradict what we hold about it.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long anybody else has to.
+/// How long a neighbour has to contradict what we hold about another peer.
 const NEIGHBOUR_TIMEOUT: Duration = Duration::from_secs(90);
 /// After this silence a neighbour's contradiction expires. It survives one missed round of gossip, but not two.
 const NEIGHBOUR_EXPIRY: Duration = Duration::from_secs(75);
@@ -99,7 +99,7 @@ struct Contradiction {
 #[derive(Debug)]
 struct Refused {
     digest: u64,
-    /// From here on nothing is believed: no peer gets there by itself.
+    /// Entries at or above this precedence are refused, because no peer reaches it by counting its changes.
     ceiling: Option<(u8, u64, u64)>,
     until: Instant,
 }
@@ -130,8 +130,12 @@ impl EntryConflicts {
             ConflictSource::Owner => OWNER_TIMEOUT,
             ConflictSource::Neighbour | ConflictSource::AllNeighbours => NEIGHBOUR_TIMEOUT,
         };
-        let (since, last) = (now, now);
-        let begun = Contradiction { by, since, last };
+
+        let begun = Contradiction {
+            by,
+            since: now,
+            last: now,
+        };
         let running = self
             .contradictions
             .entry((name, conflict_source))
@@ -145,6 +149,7 @@ impl EntryConflicts {
             }
             running.last = now;
         }
+
         now.saturating_duration_since(running.since) >= patience
     }
 
@@ -161,11 +166,13 @@ impl EntryConflicts {
 
     /// Records that an entry lost to the lower version `winner`, so that it is refused for a while.
     pub(crate) fn refuse(&mut self, name: PeerName, entry: &PeerEntry, winner: u64, now: Instant) {
-        let (digest, until) = (digest(entry), now + REFUSED_FOR);
+        let digest = digest(entry);
+        let until = now + REFUSED_FOR;
         let is_out_of_reach = entry.version >= BUMP_VERSION_LIMIT
             && entry.version > winner.saturating_add(SMALL_LEAD);
         let reach = BUMP_VERSION_LIMIT.max(winner.saturating_add(SMALL_LEAD));
         let found = is_out_of_reach.then(|| precedence(reach, 0));
+
         let earlier = self
             .refused
             .get(&name)
@@ -173,6 +180,7 @@ impl EntryConflicts {
         // Several forgeries may be under way: all that is out of reach is refused.
         let ceilings = [found, earlier.and_then(|earlier| earlier.ceiling)];
         let ceiling = ceilings.into_iter().flatten().min();
+
         let refused = Refused {
             digest,
             ceiling,
@@ -195,7 +203,10 @@ impl EntryConflicts {
 
     /// Returns the peers whose entry was recently overruled. Other peers may still hold it.
     pub(crate) fn overruled_peers(&self, now: Instant) -> BTreeSet<PeerName> {
-        let lately = self.refused.iter().filter(|(_, it)| now < it.until);
+        let lately = self
+            .refused
+            .iter()
+            .filter(|(_, refusal)| now < refusal.until);
         lately.map(|(name, _)| *name).collect()
     }
 

@@ -84,10 +84,8 @@ impl Adjacency {
     /// Returns where the other end listens, if that can be dialled. For an inbound connection our own `port` is assumed.
     pub(crate) fn listen_address(&self, port: u16) -> Option<SocketAddr> {
         let address = self.remote_address.parsed()?;
-        let (ip, port) = (
-            address.ip(),
-            if self.outbound { address.port() } else { port },
-        );
+        let ip = address.ip();
+        let port = if self.outbound { address.port() } else { port };
         let is_host = !ip.is_unspecified() && !ip.is_multicast() && ip != Ipv4Addr::BROADCAST;
         (is_host && port != 0).then(|| SocketAddr::new(ip, port))
     }

@@ -107,15 +107,14 @@ impl PeerTable {
             let ours = self.entries(scope);
             lacking.extend(ours.map(|(name, _)| (name, EntryVersion::default())));
         }
+
         for entry in theirs.iter().filter(|entry| !entry.name.is_unknown()) {
             let known = self
                 .get(entry.name)
                 .map(PeerEntry::entry_version)
                 .unwrap_or_default();
-            let (our_age, their_age) = (
-                precedence(known.version, known.uid),
-                precedence(entry.version, entry.uid),
-            );
+            let our_age = precedence(known.version, known.uid);
+            let their_age = precedence(entry.version, entry.uid);
             if our_age > their_age {
                 let base = EntryVersion {
                     uid: entry.uid,
@@ -125,12 +124,13 @@ impl PeerTable {
             } else {
                 lacking.remove(&entry.name);
             }
+
             if entry.name == self.own_name() {
                 applied.bumped_own |= self.bump_version_past(entry);
             } else if complete.is_some()
                 && (our_age < their_age || self.is_overruled_by(source, entry, now))
             {
-                // What contradicts ours is wanted whole: it is judged like any gossip.
+                // An entry that contradicts ours is requested whole, and is then judged like any gossip.
                 let version = if our_age < their_age {
                     known.version
                 } else {
@@ -159,7 +159,8 @@ impl PeerTable {
                 .get(entry.name)
                 .map(PeerEntry::entry_version)
                 .unwrap_or_default();
-            let (name, told) = (entry.name, entry.told);
+            let name = entry.name;
+            let told = entry.told;
             let improved = match entry.content {
                 EntryContent::Whole {
                     nickname,
@@ -194,6 +195,7 @@ impl PeerTable {
                     DeltaVerdict::Usable(new) => self.apply_delta(source, name, new, now),
                 },
             };
+
             if improved {
                 self.set_announced_by_owner(name, told);
                 applied.updated.insert(name, before);
@@ -224,6 +226,7 @@ impl PeerTable {
         else {
             return DeltaVerdict::Useless;
         };
+
         let name = news.name;
         let is_upstream = self.is_upstream(source, name);
         let known = self.get(name);
@@ -235,14 +238,13 @@ impl PeerTable {
                 version,
             })
         };
-        let (age_now, age_then) = (
-            precedence(news.version, news.uid),
-            precedence(before.version, before.uid),
-        );
+
+        let age_now = precedence(news.version, news.uid);
+        let age_then = precedence(before.version, before.uid);
         let is_first_hand = source.name == name && source.uid == news.uid;
         if age_now <= age_then {
-            // What it says of itself is wanted whole if what we were told is something else, and so
-            // is a twin that wins.
+            // Request the whole entry if its owner contradicts what others told us, or if this is a twin (same version,
+            // other content) that wins.
             let is_twin = || known.is_some_and(|known| !known.agrees(*check, news.short_id));
             let is_contradiction = if age_now == age_then {
                 (is_first_hand || is_upstream) && is_twin()
@@ -255,6 +257,7 @@ impl PeerTable {
                 DeltaVerdict::Useless
             };
         }
+
         let is_usable = before.uid == news.uid && (*base..news.version).contains(&before.version);
         let Some(known) = known.filter(|_| is_usable && before.version > 0) else {
             return ask_since(before.version);

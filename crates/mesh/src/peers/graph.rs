@@ -89,6 +89,7 @@ impl AdjacencyLists {
                 .map(|to| place(to, from))
                 .for_each(|(word, bit)| matrix[word] |= bit);
         }
+
         let mut rows = Self::default();
         for from in 0..size {
             rows.push(self.neighbours_of(from).filter(|to| {
@@ -138,10 +139,9 @@ impl Graph {
         revision: u64,
     ) -> Self {
         let names = Vec::from_iter(peers.keys().copied());
-        let (to_new, to_old) = (
-            positions(&self.names, &names),
-            positions(&names, &self.names),
-        );
+        let to_new = positions(&self.names, &names);
+        let to_old = positions(&names, &self.names);
+
         let mut new = Self {
             revision: Some(revision),
             ..Self::default()
@@ -152,25 +152,32 @@ impl Graph {
             if let Some(old) =
                 old.filter(|old| self.is_complete[*old] && Some(peer.revision) <= self.revision)
             {
-                new.listed
-                    .push(self.listed.neighbours_of(old).filter_map(|it| to_new[it]));
+                new.listed.push(
+                    self.listed
+                        .neighbours_of(old)
+                        .filter_map(|index| to_new[index]),
+                );
                 new.established.push(
                     self.established
                         .neighbours_of(old)
-                        .filter_map(|it| to_new[it]),
+                        .filter_map(|index| to_new[index]),
                 );
             } else {
                 let row = peer.adjacencies.iter();
-                let row = Vec::from_iter(row.filter_map(|(name, it)| {
-                    Some((names.binary_search(name).ok()?, it.established))
+                let row = Vec::from_iter(row.filter_map(|(name, adjacency)| {
+                    Some((names.binary_search(name).ok()?, adjacency.established))
                 }));
-                new.listed.push(row.iter().map(|it| it.0));
-                new.established
-                    .push(row.iter().filter(|it| it.1).map(|it| it.0));
+                new.listed.push(row.iter().map(|(index, _)| *index));
+                new.established.push(
+                    row.iter()
+                        .filter(|(_, is_established)| *is_established)
+                        .map(|(index, _)| *index),
+                );
             }
             new.is_complete
                 .push(new.listed.neighbours.len() - start == peer.adjacencies.len());
         }
+
         new.own_index = names.binary_search(&us).expect("we are in our own table");
         new.names = names;
         new

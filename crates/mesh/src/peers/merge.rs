@@ -46,11 +46,13 @@ impl PeerTable {
                 merged.bumped_own |= self.bump_version_past_entry(summary);
                 continue;
             }
+
             let is_news = self.is_news(source, summary, now);
             if is_news && self.try_insert(summary.name, PeerEntry::from_summary(summary)) {
                 self.conflicts().clear_contradictions(summary.name);
                 merged.updated.insert(summary.name);
             }
+
             if let Some(known) = self.get(summary.name) {
                 merged.received.insert(summary.name);
                 let is_less =
@@ -66,6 +68,7 @@ impl PeerTable {
                 }
             }
         }
+
         for name in &merged.updated {
             self.add_placeholders(*name);
         }
@@ -80,21 +83,23 @@ impl PeerTable {
         let Some(known) = self.get(name) else {
             return true;
         };
+
         let is_first_hand = source.name == name && source.uid == summary.uid;
         if supersedes(summary, known) {
             let new = PeerEntry::from_summary(summary);
             return is_first_hand || !self.conflicts().refuses(name, &new, now);
         }
-        let ages = (
-            precedence(summary.version, summary.uid),
-            precedence(known.version, known.uid),
-        );
-        if (is_first_hand || is_upstream && summary.version > 0) && ages.0 == ages.1 {
-            // Somebody guessed its next version before it came.
+
+        let is_same_version =
+            precedence(summary.version, summary.uid) == precedence(known.version, known.uid);
+        if (is_first_hand || is_upstream && summary.version > 0) && is_same_version {
+            // A forger may have guessed the entry's next version before the real one arrived.
             let new = PeerEntry::from_summary(summary);
             return !known.agrees(new.checksum(), new.short_id);
         }
-        let (uid, version) = (summary.uid, summary.version);
+
+        let uid = summary.uid;
+        let version = summary.version;
         if !self.is_overruled_by(source, &KnownEntry { name, uid, version }, now) {
             return false;
         }
@@ -121,6 +126,7 @@ impl PeerTable {
         let Some(known) = self.get(entry.name) else {
             return false;
         };
+
         let is_less = precedence(entry.version, entry.uid) < precedence(known.version, known.uid);
         let is_real = entry.version > 0 && entry.uid != 0;
         let is_first_hand = source.name == entry.name && source.uid == entry.uid;
@@ -131,6 +137,7 @@ impl PeerTable {
             // A neighbour sends us its own entry.
             (false, true) => return false,
         };
+
         let conflicts = self.conflicts();
         is_less
             && is_real
@@ -206,10 +213,8 @@ impl PeerTable {
 /// Returns whether an entry replaces the known one: greater version, then greater incarnation, or the short id the
 /// known one lacks.
 fn supersedes(new: &PeerSummary, known: &PeerEntry) -> bool {
-    let (new_age, known_age) = (
-        precedence(new.version, new.uid),
-        precedence(known.version, known.uid),
-    );
+    let new_age = precedence(new.version, new.uid);
+    let known_age = precedence(known.version, known.uid);
     let gains_short_id = usable_short_id(new).is_some() && known.short_id.is_none();
     new_age > known_age || new_age == known_age && gains_short_id
 }

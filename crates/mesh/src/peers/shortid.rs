@@ -74,7 +74,7 @@ impl ShortIds {
         let tentative = || {
             self.tentative
                 .iter()
-                .find(|(_, it)| **it == id)
+                .find(|(_, tentative_id)| **tentative_id == id)
                 .map(|(peer, _)| peer)
         };
         self.claimants

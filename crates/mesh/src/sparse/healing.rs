@@ -105,98 +105,108 @@ impl PartitionRepair {
     /// addresses that are due for one dial now, each with the peers that are acceptable there.
     pub(crate) fn review(
         &mut self,
-        at: &NetworkState<'_>,
+        network: &NetworkState<'_>,
         now: Instant,
         rng: &mut StdRng,
     ) -> Vec<(SocketAddr, ExpectedPeer)> {
         let is_round = self.next_round.take_if(|due| *due <= now).is_some();
-        let is_long = at.direct_addresses.len() > FULL_MESH_MAX;
-        self.owners
-            .retain(|address, _| at.is_sparse && !is_long && at.direct_addresses.contains(address));
-        self.next_step.take_if(|_| at.is_sparse || !is_long);
-        self.thinned_at.take_if(|_| !at.is_sparse);
+        let is_long = network.direct_addresses.len() > FULL_MESH_MAX;
+        self.owners.retain(|address, _| {
+            network.is_sparse && !is_long && network.direct_addresses.contains(address)
+        });
+        self.next_step.take_if(|_| network.is_sparse || !is_long);
+        self.thinned_at.take_if(|_| !network.is_sparse);
+
         let mut dials = Vec::new();
-        match (at.is_sparse, is_long) {
+        match (network.is_sparse, is_long) {
             (false, false) => self.skipped.clear(),
-            (false, true) => self.release_in_steps(at, now, rng),
-            (true, false) => self.spare_reached(at, is_round, now),
+            (false, true) => self.release_in_steps(network, now, rng),
+            (true, false) => self.spare_reached(network, is_round, now),
             (true, true) => {
-                self.skipped.clone_from(&at.direct_addresses);
+                self.skipped.clone_from(&network.direct_addresses);
                 self.released = 0;
-                dials.extend(
-                    is_round
-                        .then(|| sample_missing(at, rng))
-                        .into_iter()
-                        .flatten(),
-                );
+                if is_round {
+                    dials.extend(sample_missing(network, rng));
+                }
             }
         }
+
         if is_round {
-            dials.extend(self.take_turns(at, now));
+            dials.extend(self.take_turns(network, now));
         }
-        if !self.lost.is_empty() || at.is_sparse && !self.skipped.is_empty() {
+        if !self.lost.is_empty() || network.is_sparse && !self.skipped.is_empty() {
             self.next_round
                 .get_or_insert_with(|| now + INTERVAL.mul_f64(rng.random_range(0.5..1.5)));
         }
         dials
     }
 
-    fn spare_reached(&mut self, at: &NetworkState<'_>, is_round: bool, now: Instant) {
-        let thinning = if at.peers.own().adjacencies.len() > CROWD {
+    fn spare_reached(&mut self, network: &NetworkState<'_>, is_round: bool, now: Instant) {
+        let thinning = if network.peers.own().adjacencies.len() > CROWD {
             THINNING
         } else {
             Duration::ZERO
         };
         let is_thinned = *self.thinned_at.get_or_insert(now + thinning) <= now;
+
         let is_named =
-            |(address, _): &(SocketAddr, PeerName)| at.direct_addresses.contains(address);
+            |(address, _): &(SocketAddr, PeerName)| network.direct_addresses.contains(address);
         self.owners
-            .retain(|_, owner| at.peers.get(*owner).is_some());
-        if self.owners.len() < at.direct_addresses.len() {
-            self.owners
-                .extend(at.peers.listen_addresses(at.port).filter(is_named));
+            .retain(|_, owner| network.peers.get(*owner).is_some());
+        if self.owners.len() < network.direct_addresses.len() {
+            self.owners.extend(
+                network
+                    .peers
+                    .listen_addresses(network.port)
+                    .filter(is_named),
+            );
         }
         self.owners.extend(
-            at.outbound_peers
+            network
+                .outbound_peers
                 .iter()
                 .map(|(address, peer)| (*address, *peer))
                 .filter(is_named),
         );
+
         // A missing peer is dialled from the next round on, which comes at another moment on each host.
         let is_reached = |address: &SocketAddr| {
             self.owners
                 .get(address)
-                .is_some_and(|it| at.routes.contains_key(it))
+                .is_some_and(|owner| network.routes.contains_key(owner))
         };
         self.skipped.retain(|address| {
-            at.direct_addresses.contains(address) && (!is_round || is_reached(address))
+            network.direct_addresses.contains(address) && (!is_round || is_reached(address))
         });
+
         for (address, owner) in self
             .owners
             .iter()
             .filter(|(address, _)| is_reached(address))
         {
             let is_crowded = is_thinned
-                && at
+                && network
                     .peers
                     .get(*owner)
-                    .is_some_and(|it| it.adjacencies.len() > CROWD);
-            self.skipped
-                .extend((is_crowded || at.direct_addresses.len() > KEPT_MAX).then_some(*address));
+                    .is_some_and(|entry| entry.adjacencies.len() > CROWD);
+            if is_crowded || network.direct_addresses.len() > KEPT_MAX {
+                self.skipped.insert(*address);
+            }
         }
     }
 
-    fn release_in_steps(&mut self, at: &NetworkState<'_>, now: Instant, rng: &mut StdRng) {
+    fn release_in_steps(&mut self, network: &NetworkState<'_>, now: Instant, rng: &mut StdRng) {
         if self.released == 0 {
-            self.skipped.clone_from(&at.direct_addresses);
+            self.skipped.clone_from(&network.direct_addresses);
         }
         if self.skipped.is_empty() || self.next_step.is_some_and(|due| now < due) {
             return;
         }
-        if at.peers.len() > 1 && !std::mem::replace(&mut self.has_waited, true) {
+        if network.peers.len() > 1 && !std::mem::replace(&mut self.has_waited, true) {
             self.next_step = Some(now + TABLE_WAIT);
             return;
         }
+
         let count = FIRST_STEP.max(3 * self.released);
         let mut waiting = Vec::from_iter(std::mem::take(&mut self.skipped));
         waiting.shuffle(rng);
@@ -208,19 +218,24 @@ impl PartitionRepair {
     /// Returns the lost neighbours whose turn it is: one, or several if we are alone.
     fn take_turns(
         &mut self,
-        at: &NetworkState<'_>,
+        network: &NetworkState<'_>,
         now: Instant,
     ) -> Vec<(SocketAddr, ExpectedPeer)> {
-        let is_back = |peer: &PeerName| at.routes.contains_key(peer);
+        let is_back = |peer: &PeerName| network.routes.contains_key(peer);
         self.lost.retain(|(peer, _, since)| {
-            now < *since
-                + if is_back(peer) {
-                    LOST_GRACE
-                } else {
-                    LOST_MEMORY
-                }
+            let memory = if is_back(peer) {
+                LOST_GRACE
+            } else {
+                LOST_MEMORY
+            };
+            now < *since + memory
         });
-        let count = if at.routes.len() == 1 { CALLERS } else { 1 };
+
+        let count = if network.routes.len() == 1 {
+            CALLERS
+        } else {
+            1
+        };
         let due = Vec::from_iter(
             self.lost
                 .iter()
@@ -228,7 +243,7 @@ impl PartitionRepair {
                 .take(count)
                 .copied(),
         );
-        self.lost.retain(|it| !due.contains(it));
+        self.lost.retain(|lost| !due.contains(lost));
         self.lost.extend(&due);
         due.into_iter()
             .map(|(peer, address, _)| (address, ExpectedPeer::KnownOr(peer)))
@@ -237,14 +252,16 @@ impl PartitionRepair {
 }
 
 /// Returns this member's share of the named addresses at which no peer is reached.
-fn sample_missing(at: &NetworkState<'_>, rng: &mut StdRng) -> Vec<(SocketAddr, ExpectedPeer)> {
-    let mut missing = at.direct_addresses.clone();
-    for (address, peer) in at.peers.listen_addresses(at.port) {
-        if missing.contains(&address) && at.routes.contains_key(&peer) {
+fn sample_missing(network: &NetworkState<'_>, rng: &mut StdRng) -> Vec<(SocketAddr, ExpectedPeer)> {
+    let mut missing = network.direct_addresses.clone();
+    for (address, peer) in network.peers.listen_addresses(network.port) {
+        if missing.contains(&address) && network.routes.contains_key(&peer) {
             missing.remove(&address);
         }
     }
-    let count = (CALLERS * missing.len() + rng.random_range(0..at.routes.len())) / at.routes.len();
+
+    let count = (CALLERS * missing.len() + rng.random_range(0..network.routes.len()))
+        / network.routes.len();
     let mut missing = Vec::from_iter(missing);
     missing.shuffle(rng);
     missing

@@ -50,7 +50,7 @@ fn a_changed_ring_costs_few_bytes_between_weft_peers_and_arrives_whole() {
             net.seen[1]
                 .gossip
                 .iter()
-                .map(|it| &it.2)
+                .map(|gossip| &gossip.2)
                 .eq(&[ring(1), ring(2)])
         );
     }

@@ -230,6 +230,8 @@ fn unfinished_messages_of_all_links_together_are_limited() {
         net.inject(0, stranger.link, &unfinished);
         stranger
     }));
-    let open = strangers.iter().filter(|it| !it.is_closed(&net));
+    let open = strangers
+        .iter()
+        .filter(|stranger| !stranger.is_closed(&net));
     assert_eq!(open.count(), 128 / 9);
 }

@@ -179,8 +179,10 @@ impl Recording {
             if step == 6 {
                 let content = || GossipContent::Payload(vec![7; 9]);
                 let us = ours.mesh.name();
-                let them = theirs.mesh.name();
-                theirs.mesh.gossip_broadcast("x", them, content(), now);
+                let their_name = theirs.mesh.name();
+                theirs
+                    .mesh
+                    .gossip_broadcast("x", their_name, content(), now);
                 theirs
                     .mesh
                     .gossip_neighbour_subset("y", None, content(), now);

@@ -63,11 +63,11 @@ fn network(stages: &[RotationStage]) -> Net {
 /// Returns the stages as one peer sees them, or nothing if it knows of no change.
 fn stages(net: &Net, n: usize) -> Vec<RotationStage> {
     let progress = net.meshes[n].status(net.now).passphrase_change;
-    assert!(progress.as_ref().is_none_or(|it| it.is_settled));
+    assert!(progress.as_ref().is_none_or(|progress| progress.is_settled));
     progress
         .iter()
-        .flat_map(|it| &it.peers)
-        .map(|it| it.2)
+        .flat_map(|progress| &progress.peers)
+        .map(|(_, _, stage)| *stage)
         .collect()
 }
 
@@ -91,8 +91,12 @@ fn hosts_change_in_any_order_with_any_pause_and_may_restart() {
         for stage in [Added, Swapped, New] {
             order.shuffle(&mut rng);
             for n in order {
-                let removals =
-                    |net: &Net| net.seen.iter().map(|it| it.removed.len()).sum::<usize>();
+                let removals = |net: &Net| {
+                    net.seen
+                        .iter()
+                        .map(|seen| seen.removed.len())
+                        .sum::<usize>()
+                };
                 let before = removals(&net);
                 set(&mut net, n, stage);
                 expected[n] = stage;
@@ -221,11 +225,11 @@ fn renewed_connections_outlast_round_3_and_every_peer_has_a_route_meanwhile() {
             // A frame that needs two relays is dropped by the second, which expects it from its origin.
             for (from, to) in (0..5)
                 .flat_map(|from| (0..5).map(move |to| (from, to)))
-                .filter(|it| it.0 != it.1)
+                .filter(|(from, to)| from != to)
             {
                 let hop = |from: usize| net.meshes[from].unicast_routes().get(&name(to)).copied();
                 let relay = (0..5)
-                    .find(|it| hop(from) == Some(name(*it)))
+                    .find(|relay| hop(from) == Some(name(*relay)))
                     .expect("there is a route");
                 assert!(
                     relay == to || hop(relay) == Some(name(to)),
@@ -235,7 +239,12 @@ fn renewed_connections_outlast_round_3_and_every_peer_has_a_route_meanwhile() {
         }
     }
     assert_eq!(renewed, [2, 2, 3, 2, 1, 0]);
-    let removals = |net: &Net| net.seen.iter().map(|it| it.removed.len()).sum::<usize>();
+    let removals = |net: &Net| {
+        net.seen
+            .iter()
+            .map(|seen| seen.removed.len())
+            .sum::<usize>()
+    };
     let before = removals(&net);
     (0..5).for_each(|n| set(&mut net, n, New));
     assert_eq!(removals(&net), before);

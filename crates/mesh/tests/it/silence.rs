@@ -15,7 +15,10 @@ fn mesh_of(count: usize) -> Net {
 
 fn link(net: &Net, from: usize, to: usize) -> LinkId {
     let mut links = net.seen[from].connections.iter();
-    *links.find(|(_, it)| it.remote == name(to)).unwrap().0
+    *links
+        .find(|(_, connection)| connection.remote == name(to))
+        .unwrap()
+        .0
 }
 
 fn block_tunnels(net: &mut Net) -> [LinkId; 2] {
@@ -76,7 +79,7 @@ fn a_peer_that_responds_over_tcp_is_not_dialled_again() {
         assert_eq!(response(&net), Response::Responding);
     }
     assert_eq!(link(&net, 0, 1), old[0]);
-    assert!(net.seen.iter().all(|it| it.introduced.is_empty()));
+    assert!(net.seen.iter().all(|seen| seen.introduced.is_empty()));
 }
 
 #[test]

@@ -155,7 +155,7 @@ fn links_beyond_the_limits_are_refused_and_none_in_use_makes_room() {
         assert!(
             askers[..expected.start() - 64]
                 .iter()
-                .all(|it| !it.is_closed(&net))
+                .all(|asker| !asker.is_closed(&net))
         );
     }
 }

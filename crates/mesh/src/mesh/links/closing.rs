@@ -29,7 +29,8 @@ impl Links<'_> {
         let Some(link) = self.table.get(id) else {
             return;
         };
-        if let Some(limit) = link.ready().and_then(|it| it.remote_conn_limit) {
+
+        if let Some(limit) = link.ready().and_then(|ready| ready.remote_conn_limit) {
             return self.forget(
                 id,
                 &format!("{FULL_THERE} ({limit})"),
@@ -37,12 +38,15 @@ impl Links<'_> {
                 now,
             );
         }
-        let unwanted = link.ready().filter(|it| {
-            it.is_connection && it.is_established && it.listing.interest() == Interest::None
+        let unwanted = link.ready().filter(|ready| {
+            ready.is_connection
+                && ready.is_established
+                && ready.listing.interest() == Interest::None
         });
         if unwanted.is_some() {
             return self.forget(id, UNUSED, CloseReason::Unused, now);
         }
+
         let (error, reason) = match &link.rejection {
             Some(rejection) => (rejection.error.clone(), rejection.reason),
             None if self.duplicates.duplicate_peer().is_some() => {
@@ -57,6 +61,7 @@ impl Links<'_> {
             }
             None => (link.close_error_text(error), reason),
         };
+
         let is_by_secondary = link
             .passphrase_id
             .as_ref()
@@ -64,7 +69,7 @@ impl Links<'_> {
             == Some(true);
         let reason = match link
             .ready()
-            .filter(|it| it.is_connection && is_by_secondary)
+            .filter(|ready| ready.is_connection && is_by_secondary)
         {
             // The other end has probably removed that passphrase. A connection that it refuses is not dialled in a loop.
             Some(connection)
@@ -108,10 +113,11 @@ impl Links<'_> {
             .filter(|(_, link)| link.passphrase_id.as_ref().is_some_and(is_removed));
         let peer = |link: &Link| {
             link.ready()
-                .filter(|it| it.is_connection)
+                .filter(|ready| ready.is_connection)
                 .map(ReadyLink::remote)
         };
         let outdated = Vec::from_iter(outdated.map(|(id, link)| (id, peer(link))));
+
         for &(id, peer) in &outdated {
             let reason = peer.map_or(CloseReason::Ordinary, CloseReason::PassphraseRemoved);
             self.end(
@@ -121,6 +127,7 @@ impl Links<'_> {
                 now,
             );
         }
+
         outdated
             .into_iter()
             .filter_map(|(id, peer)| Some((id, peer?)))
@@ -165,6 +172,7 @@ impl Links<'_> {
         let Some(ready) = link.ready() else {
             return;
         };
+
         let remote = ready.remote();
         let topology = &mut *self.topology;
         if !ready.is_connection {
@@ -176,6 +184,7 @@ impl Links<'_> {
             topology.collect_soon(now);
             return;
         }
+
         self.outputs
             .push(MeshOutput::ConnectionRemoved { link: id });
         let listed = self.table.leave(remote);
@@ -189,6 +198,7 @@ impl Links<'_> {
         let conn = link.label();
         info!(%conn, "connection deleted");
         topology.request_routes(now);
+
         if ready.listing.is_listed {
             topology.note_lost_neighbour(remote);
             topology.peers.unpin(remote);
@@ -202,6 +212,7 @@ impl Links<'_> {
         let link = self.table.remove(id).expect("the caller has just seen it");
         let conn = link.label();
         self.dials.stop_awaiting(id);
+
         let is_refused = id.is_outbound()
             && link.ready().is_none()
             && FailureCause::from_error(error) == Some(FailureCause::WrongPassphrase);
@@ -220,16 +231,18 @@ impl Links<'_> {
             self.dials.retry_with_secondary(attempt, now, self.outputs);
             return link;
         }
+
         match link.ready() {
             None => info!(%conn, error, "connection shutting down due to error during handshake"),
             Some(_) if reason == CloseReason::Unused => info!(%conn, "connection closing: {error}"),
             Some(_) => info!(%conn, error, "connection shutting down due to error"),
         }
+
         if !id.is_outbound() && link.ready().is_none() {
             self.dials.rejections.record(link.remote, error, now);
         }
         if let (ExpectedPeer::Exactly(peer), None) = (link.expected, link.ready()) {
-            // It is no target. A simultaneous open can fail for other reasons than a stranger.
+            // The address is not a dial target. A failed simultaneous open need not mean that the wrong peer answered.
             if self
                 .dials
                 .searches
@@ -240,6 +253,7 @@ impl Links<'_> {
             }
             return link;
         }
+
         let scheduler = &mut self.dials.scheduler;
         scheduler.connection_ended(id, link.remote, reason, error, now, self.rng);
         link

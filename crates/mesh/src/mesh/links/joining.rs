@@ -21,11 +21,14 @@ use crate::{Connection, MeshOutput};
 impl Links<'_> {
     /// Makes a link whose peer name is not in dispute a connection, unless something else is wrong with it.
     pub(in crate::mesh) fn admit(&mut self, id: LinkId, now: Instant) -> LinkProgress {
-        let (link, conn) = (self.table.ready(id), self.table.label(id));
-        let (name, version) = (link.remote(), link.version);
+        let link = self.table.ready(id);
+        let conn = self.table.label(id);
+        let name = link.remote();
+        let version = link.version;
         let known = self.topology.peers.get(name);
         let is_restarted = known.is_some_and(|known| known.uid != link.features.uid);
         info!(%conn, "connection ready; using protocol version {version}");
+
         // Gossip may have been lost with the old link.
         let is_replacement = link.replaces.is_some();
         if let Err(refused) = self.add_connection(id, now) {
@@ -35,6 +38,7 @@ impl Links<'_> {
             info!(%conn, "connection added");
             return LinkProgress::Messages;
         }
+
         let is_new = !self.topology.has_established_route(name);
         match (is_new, is_restarted) {
             (true, _) => info!(%conn, "connection added (new peer)"),
@@ -52,7 +56,7 @@ impl Links<'_> {
         let name = self.table.ready(id).remote();
         let predecessor = match self.table.connection_to(name) {
             Some(old) => {
-                if [old, id].map(|it| self.table.ready(it).listing.is_listed) == [false, true] {
+                if [old, id].map(|link| self.table.ready(link).listing.is_listed) == [false, true] {
                     self.find_room(id, now)?;
                 }
                 self.settle_duplicate(old, id, now)?
@@ -62,6 +66,7 @@ impl Links<'_> {
                 None
             }
         };
+
         let connection = Box::new(Connection {
             predecessor,
             ..self.join(id, now)
@@ -77,6 +82,7 @@ impl Links<'_> {
         self.dials
             .scheduler
             .connection_created(id, link.remote, now);
+
         self.table.join(name, id);
         if self.table.ready(id).listing.is_listed {
             self.list(id, now);
@@ -89,7 +95,7 @@ impl Links<'_> {
         self.describe(id)
     }
 
-    /// There is a connection to the peer of a new link: ends one of the two. Returns the old one if the new one continues
+    /// Ends one of two links to the same peer. Returns the old link if the new one continues
     /// its tunnels.
     fn settle_duplicate(
         &mut self,
@@ -101,8 +107,12 @@ impl Links<'_> {
         let table = &mut *self.table;
         let name = table.ready(new).remote();
         let peers = &self.topology.peers;
-        let labels = (peers.label(name), peers.label(self.config.name));
-        let error = format!("Multiple connections to {} added to {}", labels.0, labels.1);
+        let error = format!(
+            "Multiple connections to {} added to {}",
+            peers.label(name),
+            peers.label(self.config.name)
+        );
+
         let old_link = table.get(old).expect("our connections have links");
         match self.superseded.judge(old_link, table.ready(new), now) {
             Survivor::New => {
@@ -145,7 +155,7 @@ impl Links<'_> {
         new.listing.theirs.is_established = is_confirmed;
     }
 
-    /// Refuses a link beyond the connection limit, unless it is worth another.
+    /// Refuses a link beyond the connection limit, unless a redundant connection is closed to make room for it.
     fn find_room(&mut self, id: LinkId, now: Instant) -> Result<(), Refused> {
         let room = if self.table.ready(id).listing.is_listed {
             self.check_limit()
@@ -155,10 +165,12 @@ impl Links<'_> {
         let Err(error) = room else {
             return Ok(());
         };
+
         let is_able = self.table.ready(id).has_capability(wire::reach::CAPABILITY);
         if is_able && self.evict_for(id, now) {
             return Ok(());
         }
+
         self.note_turned_away(id, now);
         if !is_able {
             return Err(error.into());
@@ -180,7 +192,7 @@ impl Links<'_> {
         in_common.then_some(()).ok_or_else(error)
     }
 
-    /// Returns what the overlay is told, once.
+    /// Returns the description of a connection for the overlay. Only the first call includes the data key.
     fn describe(&mut self, id: LinkId) -> Connection {
         let ready = self.table.get_mut(id).and_then(Link::ready_mut);
         let key = ready.and_then(|ready| ready.key.take());
@@ -214,7 +226,8 @@ impl Links<'_> {
         }
         let ready = self.table.ready_mut(id);
         if std::mem::replace(&mut ready.has_tunnel, works) != works {
-            (ready.tunnel_failed_at, ready.was_silent) = ((!works).then_some(now), false);
+            ready.tunnel_failed_at = (!works).then_some(now);
+            ready.was_silent = false;
             if !works {
                 self.await_reply(id, now);
             }
@@ -243,11 +256,13 @@ impl Links<'_> {
 
     fn update_established(&mut self, id: LinkId, now: Instant) -> bool {
         let ready = self.table.ready_mut(id);
-        let (remote, is_detoured) = (ready.remote(), ready.is_detoured);
+        let remote = ready.remote();
+        let is_detoured = ready.is_detoured;
         let established = ready.has_tunnel && !is_detoured;
         if std::mem::replace(&mut ready.is_established, established) == established {
             return false;
         }
+
         let conn = self.table.label(id);
         if established {
             info!(%conn, "connection fully established");
@@ -258,10 +273,12 @@ impl Links<'_> {
         } else {
             info!(%conn, "connection carries no traffic for now");
         }
+
         self.topology.request_routes(now);
         if self.topology.is_sparse {
             self.dials.sparse.review_by(now);
         }
+
         let peers = &mut self.topology.peers;
         let Some(adjacency) = peers.own().adjacencies.get(&remote).cloned() else {
             return false;

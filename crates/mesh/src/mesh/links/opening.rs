@@ -60,14 +60,16 @@ impl Links<'_> {
             "the shell numbers accepted links as inbound"
         );
         assert!(self.table.get(id).is_none(), "link numbers are used once");
+
         let is_new = |(id, link): &(LinkId, &Link)| !id.is_outbound() && link.ready().is_none();
-        let strangers = || self.table.iter().filter(is_new);
-        if strangers().count() >= INBOUND_HANDSHAKES_MAX {
-            let oldest = strangers().next().map(|(id, _)| id);
+        let handshakes = || self.table.iter().filter(is_new);
+        if handshakes().count() >= INBOUND_HANDSHAKES_MAX {
+            let oldest = handshakes().next().map(|(id, _)| id);
             let oldest = oldest.expect("there are that many");
             let error = "too many connections in handshake";
             self.end(oldest, error, CloseReason::Ordinary, now);
         }
+
         let addresses = (canonical(local), canonical(remote));
         let params = self.params(id, addresses.1, seed, false, now);
         self.start(id, addresses, ExpectedPeer::Any, params, now);
@@ -92,7 +94,8 @@ impl Links<'_> {
         self.dials
             .answered(attempt.address, now, self.rng, self.outputs);
         self.dials.await_header(id, now);
-        // Everybody is told the address that was dialled, and its target is found by it.
+
+        // The link keeps the address that was dialled: we announce that address, and look up the dial target by it.
         let addresses = (canonical(local), attempt.address);
         let mut params = self.params(id, addresses.1, seed, with_secondary, now);
         if let Some(weft) = &mut params.features.weft {
@@ -138,6 +141,7 @@ impl Links<'_> {
             version: WEFT_FEATURE_VERSION,
             capabilities,
         };
+
         let (key_seed, conn_id) = self.keys.next_key(seed);
         HandshakeParams {
             versions,

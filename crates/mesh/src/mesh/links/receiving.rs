@@ -31,9 +31,12 @@ impl Links<'_> {
             }
             Phase::Handshake(handshake) => handshake,
         };
-        let (awaited_header, awaited_proof) = (handshake.awaits_header(), handshake.awaits_proof());
+
+        let awaited_header = handshake.awaits_header();
+        let awaited_proof = handshake.awaits_proof();
         let progress = handshake.push(bytes);
         let output = handshake.take_output();
+
         if awaited_header && !handshake.awaits_header() {
             self.dials.stop_awaiting(id);
             link.deadline = now + READ_DEADLINE;
@@ -43,6 +46,7 @@ impl Links<'_> {
             self.table.due_at(now + PROOF_DEADLINE);
         }
         self.table.send(id, output, self.outputs);
+
         match progress {
             Ok(None) => LinkProgress::Pending,
             Ok(Some(outcome)) => self.finish_handshake(id, outcome, now),
@@ -68,6 +72,7 @@ impl Links<'_> {
         let link = self.table.get_mut(id);
         let link = link.expect("the caller has just used it");
         self.dials.rejections.forget(link.remote);
+
         let name = outcome.features.name;
         if let ExpectedPeer::Exactly(meant) = link.expected
             && meant != name
@@ -82,11 +87,13 @@ impl Links<'_> {
             self.end(id, &error, CloseReason::Ordinary, now);
             return LinkProgress::Pending;
         }
+
         self.topology.peers.pin(&outcome.features);
         link.deadline = now + READ_DEADLINE;
         let mut ready = ReadyLink::new(outcome, now);
         ready.punched_port = self.dials.searches.punched_udp_port(name, link.remote);
         link.phase = Phase::ReadyLink(Box::new(ready));
+
         if let Err(refused) = self.check_identity(id) {
             if refused.is_duplicate {
                 self.handle_duplicate_peer(id, now);
@@ -111,6 +118,7 @@ impl Links<'_> {
             )
             .into());
         }
+
         let own = self.topology.peers.own();
         if theirs.uid == own.uid {
             let error = "cannot connect to ourself".to_owned();
@@ -120,6 +128,7 @@ impl Links<'_> {
                 is_duplicate: false,
             });
         }
+
         let local = quote(&peer_label(self.config.name, &own.nickname));
         let remote = quote(&peer_label(theirs.name, &theirs.nickname));
         let error = format!("local {local} and remote {remote} peer names collision");

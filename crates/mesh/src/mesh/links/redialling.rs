@@ -63,8 +63,8 @@ impl Links<'_> {
         let redialled = self.table.ready(id).redialled;
         if !redialled.is_some_and(is_recent) {
             self.table.has_lost_gossip |= redialled.is_some();
-            let why = "the TCP connection has stopped working, but the tunnel works";
-            self.redial(id, Some(peer_ip), why, now);
+            let cause = "the TCP connection has stopped working, but the tunnel works";
+            self.redial(id, Some(peer_ip), cause, now);
         }
     }
 
@@ -84,7 +84,8 @@ impl Links<'_> {
         let Some((old_link, new_link)) = self.table.get(old).zip(self.table.get(new)) else {
             return false;
         };
-        let (old, new) = (self.table.ready(old), self.table.ready(new));
+        let old = self.table.ready(old);
+        let new = self.table.ready(new);
         let is_same_daemon = old.features.uid == new.features.uid;
         let is_same_protection = old_link.passphrase_id == new_link.passphrase_id
             && old.encrypts_data() == new.encrypts_data();
@@ -117,6 +118,7 @@ impl Links<'_> {
         } else {
             now
         };
+
         if let Some(link) = self.table.get_mut(id) {
             link.deadline = heard_at + READ_DEADLINE;
         }
@@ -131,8 +133,9 @@ impl Links<'_> {
         let is_due = |id: &LinkId| self.table.ready(*id).redial_at.is_some_and(|at| at <= now);
         for id in Vec::from_iter(all.filter(is_due)) {
             let silence = self.table.get(id).and_then(Link::silence);
-            self.table.ready_mut(id).was_silent = silence.is_some_and(|it| it.silent_at <= now);
-            let next = match silence.map(|it| it.silent_at) {
+            self.table.ready_mut(id).was_silent =
+                silence.is_some_and(|silence| silence.silent_at <= now);
+            let next = match silence.map(|silence| silence.silent_at) {
                 Some(at) if at <= now => {
                     self.redial(id, None, "the connection is silent on all paths", now);
                     Some(now + REDIAL_INTERVAL)
@@ -145,15 +148,19 @@ impl Links<'_> {
 
     fn schedule_redial(&mut self, id: LinkId, at: Option<Instant>) {
         self.table.ready_mut(id).redial_at = at;
-        at.into_iter().for_each(|at| self.table.due_at(at));
+        if let Some(at) = at {
+            self.table.due_at(at);
+        }
     }
 
     fn redial(&mut self, id: LinkId, peer_ip: Option<IpAddr>, why: &str, now: Instant) {
-        let (ready, link) = (self.table.ready(id), self.table.get(id));
+        let ready = self.table.ready(id);
+        let link = self.table.get(id);
         // Only an introduction can replace a simultaneous open.
         let Some(link) = link.filter(|_| ready.punched_port.is_none()) else {
             return;
         };
+
         let peer_port = match (id.is_outbound(), self.config.discovery) {
             (true, _) => link.remote.port(),
             (false, true) => self.config.port,
@@ -169,8 +176,11 @@ impl Links<'_> {
             expected: ExpectedPeer::Exactly(ready.remote()),
         };
         self.table.ready_mut(id).redialled = Some((now, remote.ip()));
-        let (link, port) = (Some(self.dials.expect(attempt, now)), 0);
-        self.outputs
-            .push(MeshOutput::DialDirect { link, port, remote });
+        let link = Some(self.dials.expect(attempt, now));
+        self.outputs.push(MeshOutput::DialDirect {
+            link,
+            port: 0,
+            remote,
+        });
     }
 }

@@ -40,6 +40,7 @@ impl Links<'_> {
             error,
             is_duplicate,
         } = refused;
+
         let is_visitor = reason == CloseReason::ConnLimit && self.is_newcomer(id);
         if is_visitor {
             self.note_visit(id);
@@ -48,6 +49,7 @@ impl Links<'_> {
             self.end(id, &error, reason, now);
             return LinkProgress::Pending;
         }
+
         // The delay lets the other end read the reason: the entry of another incarnation with its name.
         if !self.end_soon(id, error, reason, now) {
             return LinkProgress::Pending;
@@ -72,6 +74,7 @@ impl Links<'_> {
             self.end(id, &error, reason, now);
             return false;
         }
+
         let link = self.table.get_mut(id);
         let link = link.expect("the caller has just used it");
         link.rejection = Some(PendingRejection { error, reason });
@@ -81,11 +84,12 @@ impl Links<'_> {
         true
     }
 
-    /// Ends a link, and if it leads to ourselves its other end too: else whichever end is told of a
-    /// closed connection first would not learn why, and dial again.
+    /// Ends a link. If it leads to this host, also ends its other end. Otherwise the end that first sees the
+    /// connection close would not learn the reason, and would dial again.
     pub(super) fn end_with_twin(&mut self, id: LinkId, refused: &Refused, now: Instant) {
         let their_conn_id = self.table.ready(id).features.conn_id;
         self.end(id, &refused.error, refused.reason, now);
+
         let is_twin = |link: &Link| match &link.phase {
             Phase::Handshake(handshake) => handshake.conn_id() == their_conn_id,
             Phase::ReadyLink(_) => false,

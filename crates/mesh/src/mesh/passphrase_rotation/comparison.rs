@@ -51,7 +51,9 @@ impl Comparer {
 
     /// Forgets all that depends on our passphrases, and asks for a new comparison.
     pub(super) fn restart(&mut self) {
-        (self.is_wanted, self.pending, self.result) = (true, None, None);
+        self.is_wanted = true;
+        self.pending = None;
+        self.result = None;
     }
 
     /// Returns when a step waits for the rate limit.
@@ -73,8 +75,11 @@ impl Comparer {
         if terms.is_dialler && !self.is_wanted || self.next_at.is_some_and(|at| now < at) {
             return None;
         }
-        (self.is_wanted, self.next_at) = (false, Some(now + INTERVAL_MIN));
-        let ((seed, own_id), theirs) = (draw(keys), self.offer.take());
+
+        self.is_wanted = false;
+        self.next_at = Some(now + INTERVAL_MIN);
+        let (seed, own_id) = draw(keys);
+        let theirs = self.offer.take();
         let id = theirs.map_or(own_id, |offer| offer.id);
         let ours: [Comparison; 4] = std::array::from_fn(|pair| {
             let own_slot = if terms.is_dialler { pair / 2 } else { pair % 2 };
@@ -85,6 +90,7 @@ impl Comparer {
             let session = [terms.link_uid, id, pair as u64].map(u64::to_be_bytes);
             Comparison::new(passphrase.stretched(), session.as_flattened(), &seed)
         });
+
         let own = Offer {
             id,
             epoch: terms.epoch,
@@ -94,8 +100,9 @@ impl Comparer {
             self.pending = Some(Box::new(Pending::Answer { id, ours }));
             return Some(Message::Offer(own));
         };
+
         let tags = finish(ours, &offer.shares, false)?;
-        let answer = Message::Answer(own, tags.each_ref().map(|it| it.ours));
+        let answer = Message::Answer(own, tags.each_ref().map(|tag| tag.ours));
         self.pending = Some(Box::new(Pending::Confirm { offer, tags }));
         Some(answer)
     }
@@ -105,7 +112,7 @@ impl Comparer {
         let matches = |ours: &[Tags; 4], theirs: &PerPassphrasePair, pair: usize| {
             ours[pair].match_with(&theirs[pair])
         };
-        match (message, self.pending.take().map(|it| *it)) {
+        match (message, self.pending.take().map(|pending| *pending)) {
             (Message::Answer(offer, theirs), Some(Pending::Answer { id, ours }))
                 if offer.id == id =>
             {
@@ -114,7 +121,7 @@ impl Comparer {
                     offer.epoch,
                     [[0, 1], [2, 3]].map(|row| row.map(|pair| matches(&tags, &theirs, pair))),
                 ));
-                return Some(Message::Confirm(id, tags.map(|it| it.ours)));
+                return Some(Message::Confirm(id, tags.map(|tag| tag.ours)));
             }
             (Message::Confirm(id, theirs), Some(Pending::Confirm { offer, tags }))
                 if offer.id == id =>
@@ -140,15 +147,17 @@ impl Comparer {
         let Some((_, is_equal)) = self.result.filter(|(epoch, _)| *epoch == theirs.epoch) else {
             return;
         };
+
         let labels = [theirs.primary, theirs.secondary.unwrap_or(theirs.primary)];
         for (label, row) in [&mut own.primary]
             .into_iter()
             .chain(&mut own.secondary)
             .zip(is_equal)
         {
-            let equal = labels.into_iter().zip(row).filter(|it| it.1);
+            let equal = labels.into_iter().zip(row).filter(|(_, is_same)| *is_same);
             *label = equal.fold(*label, |lowest, (other, _)| lowest.min(other));
         }
+
         // A host that was set up after the swap cannot know which passphrase is the old one.
         own.is_swapped |=
             theirs.is_swapped && (own.primary, own.secondary) == (theirs.primary, theirs.secondary);
