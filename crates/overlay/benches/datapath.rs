@@ -30,15 +30,15 @@ fn rounds(
 ) -> [Duration; 3] {
     let mut buffers = [0; 3].map(|_| Buffers::new(false));
     let mut times = [Duration::ZERO; 3];
-    let [one, two, three] = hosts;
+    let [sender, relay, receiver] = hosts;
     for _ in 0..iterations {
         let [a, b, c] = &mut buffers;
         let (start, frames) = (now(), black_box(&mut *frames));
-        one.capture(frames, a);
+        sender.capture(frames, a);
         let captured = now();
-        two.receive(a, b);
+        relay.receive(a, b);
         let relayed = now();
-        three.receive(b, c);
+        receiver.receive(b, c);
         times[0] += captured - start;
         times[1] += relayed - captured;
         times[2] += relayed.elapsed();
@@ -107,8 +107,8 @@ fn bench_line(
 ) {
     let mut group = criterion.benchmark_group(name);
     group.throughput(Throughput::Elements(elements as u64));
-    for (step, what) in ["capture", "relay", "receive"].into_iter().enumerate() {
-        group.bench_function(what, |bencher| {
+    for (step, step_name) in ["capture", "relay", "receive"].into_iter().enumerate() {
+        group.bench_function(step_name, |bencher| {
             bencher.iter_custom(|iterations| rounds(hosts, frames, iterations)[step]);
         });
     }

@@ -115,7 +115,7 @@ impl ArpProbe {
         if let Some(mac) = owner.filter(|mac| !mac.is_group()) {
             self.handle_answer(mac, now);
         } else if let Some(mtu_bytes) =
-            reported_mtu.filter(|it| (MTU_MIN_BYTES..self.mtu_bytes).contains(it))
+            reported_mtu.filter(|mtu| (MTU_MIN_BYTES..self.mtu_bytes).contains(mtu))
         {
             self.mtu_bytes = mtu_bytes;
             self.is_narrowed = true;
@@ -169,14 +169,18 @@ impl ArpProbe {
     }
 
     fn ask(&mut self, step: Step, now: Instant) {
-        (self.step, self.asked_at, self.is_narrowed) = (step, now, false);
+        self.step = step;
+        self.asked_at = now;
+        self.is_narrowed = false;
         let to = self.owner.map_or(MacAddr::BROADCAST, |(mac, _)| mac);
+
         if step == Step::Narrow {
             self.frames.push_back(match self.address {
                 IpAddr::V4(address) => self.whole_packet(to, address),
                 IpAddr::V6(address) => ipv6::whole_packet([self.us, to], address, self.mtu_bytes),
             });
         }
+
         let padded_bytes = if step == Step::Confirm {
             self.mtu_bytes
         } else {

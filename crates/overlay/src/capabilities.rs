@@ -58,13 +58,17 @@ pub struct Capabilities(BTreeSet<Capability>);
 impl Capabilities {
     /// Parses the words of a `Weft` feature, ignoring unknown ones.
     pub fn from_words(words: &[String]) -> Self {
-        let is_announced = |of: &Capability| words.iter().any(|word| word == of.word());
+        let is_announced =
+            |capability: &Capability| words.iter().any(|word| word == capability.word());
         Capability::ALL.into_iter().filter(is_announced).collect()
     }
 
     /// Returns the words that announce these capabilities.
     pub fn words(&self) -> Vec<String> {
-        self.0.iter().map(|of| of.word().to_owned()).collect()
+        self.0
+            .iter()
+            .map(|capability| capability.word().to_owned())
+            .collect()
     }
 
     /// Returns the intersection of the two sets.

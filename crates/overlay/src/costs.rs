@@ -74,12 +74,14 @@ pub fn wireguard_workload() -> impl FnMut() {
         device.apply(settings, NOW);
         device
     });
+
     devices[0].initiate_handshake(keys[1], NOW);
     for (from, to) in [(0, 1), (1, 0)] {
         if let Some(Output::Send { message, .. }) = devices[from].poll_output() {
             devices[to].handle_datagram(FROM, &message, false, NOW);
         }
     }
+
     let tunnel = WireguardTunnel {
         encryptor: Encryptor::Userspace(devices[0].shared_peer(&keys[1]).expect("it is a peer")),
         ends: [(ENVELOPE.origin, 1), (ENVELOPE.destination, 2)],
@@ -88,11 +90,11 @@ pub fn wireguard_workload() -> impl FnMut() {
         endpoint: FROM.address,
         inner_mtu_bytes: DATAGRAM_BYTES,
     };
-    let (framing, table) = (
-        WireguardFraming::new(&BTreeMap::new()),
-        devices[1].lookup_tables(),
-    );
-    let (mut inbound, mut buffer) = (Inbound::default(), [0; DATAGRAM_BYTES]);
+
+    let framing = WireguardFraming::new(&BTreeMap::new());
+    let table = devices[1].lookup_tables();
+    let mut inbound = Inbound::default();
+    let mut buffer = [0; DATAGRAM_BYTES];
     inbound.begin_batch(&table);
     move || {
         let datagram = seal(&framing, &tunnel, &mut buffer);
@@ -109,7 +111,8 @@ fn seal<'b, F: Framing>(framing: &F, tunnel: &F::Tunnel, buffer: &'b mut [u8]) -
     let datagram =
         &mut buffer[..layout.head_bytes + body_bytes + F::tail_bytes(tunnel, body_bytes)];
     let (head, rest) = datagram[layout.head_bytes..].split_at_mut(layout.frame_head_bytes);
-    let (bytes, gso_layout) = (&rest[..FRAME_BYTES], None);
+    let bytes = &rest[..FRAME_BYTES];
+    let gso_layout = None;
     framing.write_frame_head(tunnel, ENVELOPE, head, WrittenFrame { bytes, gso_layout });
     assert!(
         framing.seal(tunnel, true, datagram),

@@ -168,10 +168,12 @@ impl Fastdp {
             let key = PairSecret::first(&ring.encrypt_key.key).key("esp");
             config.protection = Protection::Sealed(Arc::new(key), Cipher::AesGcm);
         }
+
         if config.punched_port.is_some() {
             return Err(Unusable::Punched);
         }
         let remote = canonical(config.remote_address);
+
         let ours = match (config.protection.key(), config.ipsec_as) {
             (None, _) => None,
             (Some(_), None) => return Err(Unusable::Encrypted),
@@ -180,12 +182,14 @@ impl Fastdp {
                 Some(Announcement { nonce, spi })
             }
         };
+
         if remote.is_ipv6() && !config.capabilities.contains(Capability::Fastdp) {
             return Err(Unusable::NotIpv4(remote.ip()));
         }
         if config.outbound && remote.port() != config.local.port {
             return Err(Unusable::OtherPort(remote.port()));
         }
+
         Ok(Self {
             remote: remote.ip(),
             ours,
@@ -235,6 +239,7 @@ impl Fastdp {
         } else {
             from.bytes().filter(|key| key.is_empty())?;
         }
+
         self.ours = Announcement::parse(from.bytes()?);
         self.theirs = Announcement::parse(from.bytes()?);
         self.remote = from.take()?;
@@ -242,6 +247,7 @@ impl Fastdp {
         let works = from.take()?;
         let (can_send, is_released): (bool, bool) = from.take()?;
         self.is_live = can_send || is_released;
+
         Some(SavedPath {
             works,
             has_worked: self.was_acknowledged,
@@ -290,8 +296,8 @@ impl Fastdp {
             FastdpEvent::Suspended => self.outputs.push_back(TunnelOutput::Suspended),
             FastdpEvent::Broken => {
                 self.is_live = false;
-                let why = "the kernel rejected the tunnel's configuration".to_owned();
-                self.outputs.push_back(TunnelOutput::Failed(why));
+                let reason = "the kernel rejected the tunnel's configuration".to_owned();
+                self.outputs.push_back(TunnelOutput::Failed(reason));
             }
         }
     }
@@ -378,7 +384,8 @@ impl Fastdp {
             return;
         }
         if !std::mem::replace(&mut self.was_heard, true) || !self.lacks_acks() {
-            let (tag, body) = (TAG_HEARD, Vec::new());
+            let tag = TAG_HEARD;
+            let body = Vec::new();
             self.outputs.push_back(TunnelOutput::Control { tag, body });
         }
         self.outputs
@@ -396,7 +403,8 @@ impl Fastdp {
             .ok()
             .filter(|id| *id < SMALL_PROBE_SIZES && !self.lacks_acks())
         {
-            let (tag, body) = (TAG_LOSS_PROBE, vec![id]);
+            let tag = TAG_LOSS_PROBE;
+            let body = vec![id];
             self.outputs.push_back(TunnelOutput::Control { tag, body });
         }
     }

@@ -83,7 +83,7 @@ pub struct MarkSettings {
 
 impl MarkSettings {
     /// Returns how the datagrams of a neighbour's tunnel are marked.
-    fn of(self, neighbour: &Neighbour, tunnel: &Tunnel) -> Marking {
+    fn marking_for(self, neighbour: &Neighbour, tunnel: &Tunnel) -> Marking {
         let params = neighbour.tunnels.get(tunnel.kind());
         let faults = params
             .map(|params| params.mark_faults())
@@ -102,6 +102,7 @@ impl MarkSettings {
             }
             Tunnel::Sleeve(_) | Tunnel::Wireguard(_) => Queueing::None,
         };
+
         let has_header = queueing != Queueing::Flows;
         let bits = |is_copied, bits| if is_copied && has_header { bits } else { 0 };
         Marking {
@@ -182,12 +183,13 @@ impl TableCompiler {
     /// Creates a compiler that continues the tunnels of the previous process, given its table. Returns `None` if the
     /// sequence numbers of a tunnel are missing, because nonces would be reused.
     pub fn resume(table: &ForwardingTable, counts: Vec<(LinkId, SequenceState)>) -> Option<Self> {
-        let (counts, mut compiler) = (HashMap::<_, _>::from_iter(counts), Self::new());
+        let counts = HashMap::<_, _>::from_iter(counts);
+        let mut compiler = Self::new();
         for neighbour in table.neighbours.values() {
             if let Some(params) = neighbour.tunnels.sleeve() {
                 let tunnel = SleeveTunnel::resume(params, *counts.get(&neighbour.link)?);
-                let lasting = (Arc::new(tunnel), Arc::default());
-                compiler.tunnels.insert(neighbour.link, Some(lasting));
+                let link_state = (Arc::new(tunnel), Arc::default());
+                compiler.tunnels.insert(neighbour.link, Some(link_state));
             }
         }
         Some(compiler)
@@ -207,14 +209,15 @@ impl TableCompiler {
     ) -> ThreadTable {
         let (fib, short_ids) = self.fib(table);
         let mut names = HashMap::new();
-        let before = self.newest;
+        let previous_newest = self.newest;
         self.keep_predecessors(table);
-        let mut last = std::mem::take(&mut self.tunnels);
+        let mut previous_tunnels = std::mem::take(&mut self.tunnels);
+
         let mut hops = Vec::with_capacity(table.neighbours.len());
         for neighbour in table.neighbours.values() {
-            let mut tunnel = match last.remove(&neighbour.link) {
+            let mut tunnel = match previous_tunnels.remove(&neighbour.link) {
                 Some(tunnel) => tunnel,
-                None if neighbour.serial > before => None,
+                None if neighbour.serial > previous_newest => None,
                 None => {
                     tracing::error!(
                         peer = %neighbour.remote,
@@ -224,25 +227,29 @@ impl TableCompiler {
                 }
             };
             self.newest = self.newest.max(neighbour.serial);
+
             if let Some(params) = neighbour.tunnels.sleeve() {
                 let tunnel = tunnel
                     .get_or_insert_with(|| (Arc::new(SleeveTunnel::new(params)), Arc::default()));
                 tunnel.0 = tunnel.0.rekeyed(params);
-                let by_sleeve = Tunnel::Sleeve(Arc::clone(&tunnel.0));
-                let mut first = hop(neighbour, params, by_sleeve, &tunnel.1);
-                let second = neighbour.tunnels.wireguard().and_then(|params| {
+                let sleeve = Tunnel::Sleeve(Arc::clone(&tunnel.0));
+                let mut sleeve_hop = hop(neighbour, params, sleeve, &tunnel.1);
+
+                let wireguard = neighbour.tunnels.wireguard().and_then(|params| {
                     let by_wireguard =
                         wireguard_tunnel(table.us, neighbour, params, &short_ids, encryptor)?;
                     names.insert(params.pairing.key, neighbour.remote);
                     Some(wireguard_hop(neighbour, params, by_wireguard, &tunnel.1))
                 });
                 // Sleeve stands in until the control plane notices that WireGuard is missing.
-                first.is_chosen |= second.is_none() && neighbour.chosen == Some(Kind::Wireguard);
-                let third = neighbour
+                sleeve_hop.is_chosen |=
+                    wireguard.is_none() && neighbour.chosen == Some(Kind::Wireguard);
+
+                let tcp_hop = neighbour
                     .tunnels
                     .get(Kind::Tcp)
                     .and_then(|params| params.tcp());
-                let third = third.map(|params| {
+                let tcp_hop = tcp_hop.map(|params| {
                     hop(
                         neighbour,
                         params,
@@ -250,14 +257,16 @@ impl TableCompiler {
                         &tunnel.1,
                     )
                 });
-                let mut all = [Some(first), second, third];
-                for hop in all.iter_mut().flatten() {
-                    hop.marking = self.marks.of(neighbour, &hop.tunnel);
+
+                let mut link_hops = [Some(sleeve_hop), wireguard, tcp_hop];
+                for hop in link_hops.iter_mut().flatten() {
+                    hop.marking = self.marks.marking_for(neighbour, &hop.tunnel);
                 }
-                hops.extend(chosen_first(all));
+                hops.extend(chosen_first(link_hops));
             }
             self.tunnels.insert(neighbour.link, tunnel);
         }
+
         let framings = Framings {
             sleeve: SleeveFraming { us: table.us },
             wireguard: short_ids,
@@ -338,16 +347,16 @@ fn wireguard_tunnel(
     short_ids: &WireguardFraming,
     encryptor: &dyn Fn(LinkId) -> Option<Encryptor>,
 ) -> Option<WireguardTunnel> {
-    let (ours, theirs) = (
-        short_ids.short_id(us)?,
-        short_ids.short_id(neighbour.remote)?,
-    );
-    let (range, port) = (params.pairing.range, Kind::Fastdp.port(params.pairing.port));
+    let our_id = short_ids.short_id(us)?;
+    let their_id = short_ids.short_id(neighbour.remote)?;
+    let range = params.pairing.range;
+    let port = Kind::Fastdp.port(params.pairing.port);
+
     Some(WireguardTunnel {
         encryptor: encryptor(neighbour.link)?,
-        ends: [(us, ours), (neighbour.remote, theirs)],
-        local_ip: range.address(ours),
-        remote: SocketAddrV4::new(range.address(theirs), port),
+        ends: [(us, our_id), (neighbour.remote, their_id)],
+        local_ip: range.address(our_id),
+        remote: SocketAddrV4::new(range.address(their_id), port),
         endpoint: params.endpoint,
         inner_mtu_bytes: params.path.mtu_bytes + INNER_OVERHEAD_BYTES,
     })
@@ -371,6 +380,7 @@ fn wireguard_hop(
             ..params.path.clone()
         },
     };
+
     let mut hop = hop(neighbour, &path, Tunnel::Wireguard(tunnel), link_counters);
     hop.is_flooded_by_ebpf = hop.is_chosen && params.uses_ebpf;
     // On a narrow path the threads relay by themselves, because the programs would return long frames to them.

@@ -97,6 +97,7 @@ impl KernelTable {
                 next_hop_to(neighbour, inside(neighbour))
             })
         };
+
         let all = routes.peers.iter().chain(table.neighbours.keys());
         let all = all.chain(short_ids.keys()).chain([&table.us]);
         let known = |peer: &PeerName| {
@@ -120,10 +121,12 @@ impl KernelTable {
             )
         };
         let peers = all.map(known).collect();
+
         let floods = routes.broadcast.iter().map(|(origin, hops)| {
             let ways = hops.iter().map(|hop| (short_ids.get(hop), way_by(hop)));
             (*origin, flood(short_ids.contains_key(origin), ways))
         });
+
         // Of several neighbours behind one NAT address, the last wins. It must be the one that sends VXLAN.
         let mut neighbours = Vec::from_iter(&table.neighbours);
         neighbours.sort_by_key(|(_, neighbour)| neighbour.chosen == Some(Kind::Fastdp));
@@ -137,6 +140,7 @@ impl KernelTable {
                 .chain(inside(neighbour).map(|way| way.to));
             addresses.map(|ip| (ip, *peer))
         });
+
         Self {
             us: table.us,
             peers,
@@ -200,6 +204,7 @@ fn flood<'i>(
             }
         }
     }
+
     if !copies.is_empty() && (!is_numbered || copies.len() > COPIES_MAX) {
         copies.clear();
         rest = FloodRemainder::All;

@@ -143,9 +143,10 @@ impl LossWatch {
 
     /// Continues with the findings of the previous link to the same peer, if that had the same tunnels.
     pub(crate) fn inherit(&mut self, previous: Self, now: Instant) {
-        let kinds = |it: &Self| Vec::from_iter(it.meters.iter().map(LossMeter::kind));
+        let kinds = |watch: &Self| Vec::from_iter(watch.meters.iter().map(LossMeter::kind));
         if kinds(self) == kinds(&previous) {
-            (self.meters, self.failures) = (previous.meters, previous.failures);
+            self.meters = previous.meters;
+            self.failures = previous.failures;
             if !self.is_settled() {
                 self.suspect(now);
             }
@@ -204,7 +205,8 @@ impl LossWatch {
 
     pub(crate) fn poll_timeout(&self) -> Option<Instant> {
         let investigation = self.investigation.as_ref();
-        let next = investigation.map_or(self.investigate_at, |it| Some(it.period_ends_at));
+        let next =
+            investigation.map_or(self.investigate_at, |running| Some(running.period_ends_at));
         self.probe_at.into_iter().chain(next).min()
     }
 
@@ -219,25 +221,28 @@ impl LossWatch {
         self.now = Some(now);
         self.meters.iter_mut().for_each(|meter| meter.expire(now));
         self.advance_investigation(is_sending, now);
+
         if self.probe_at.take_if(|at| *at <= now).is_none() {
             return Vec::new();
         }
+
         self.train_left = self.train_left.saturating_sub(1);
         if usable.is_empty() {
             self.train_left = 0;
             return Vec::new();
         }
         self.schedule_probe(now);
-        let routine = [active, active.map(|it| self.witness(it))];
-        let is_due = |it: &&usize| self.investigation.is_some() || routine.contains(&Some(**it));
-        let (tunnels, is_large) = (
-            Vec::from_iter(usable.iter().filter(is_due).copied()),
-            self.load.is_bulk(now),
-        );
+
+        let routine = [active, active.map(|tunnel| self.witness(tunnel))];
+        let is_due =
+            |tunnel: &&usize| self.investigation.is_some() || routine.contains(&Some(**tunnel));
+        let tunnels = Vec::from_iter(usable.iter().filter(is_due).copied());
+        let is_large = self.load.is_bulk(now);
         self.rounds = self.rounds.wrapping_add(1);
         let is_reference = is_large
             && self.investigation.is_some()
             && self.rounds.is_multiple_of(REFERENCE_ROUNDS);
+
         let probe = |tunnel: usize| {
             // The probes of the TCP tunnel are always small.
             let is_reference = is_reference && self.meters[tunnel].kind() != Kind::Tcp;
@@ -268,17 +273,18 @@ impl LossWatch {
 
     /// Describes the link. `preferred` is the tunnel that would be in use if none lost packets.
     pub(crate) fn status(&self, preferred: usize, active: usize) -> LinkLoss {
-        let of = |tunnel| &self.meters[self.witness(tunnel)];
-        let since = of(preferred).avoided_since();
-        let summary = of(preferred).summary().filter(|_| since.is_some());
+        let meter_for = |tunnel| &self.meters[self.witness(tunnel)];
+        let since = meter_for(preferred).avoided_since();
+        let summary = meter_for(preferred).summary().filter(|_| since.is_some());
         let has_waited = since.is_some_and(|since| self.now >= Some(since + RELAY_AFTER));
         let mut summaries = self
             .meters
             .iter()
-            .filter_map(|it| Some((it.kind(), it.summary()?)));
+            .filter_map(|meter| Some((meter.kind(), meter.summary()?)));
+
         LinkLoss {
-            lossy: summaries.find(|(_, it)| it.quality == PathQuality::Lossy),
-            active: of(active)
+            lossy: summaries.find(|(_, summary)| summary.quality == PathQuality::Lossy),
+            active: meter_for(active)
                 .summary()
                 .or_else(|| self.meters[active].summary()),
             avoided: summary.map(|summary| (self.meters[preferred].kind(), summary)),
@@ -319,9 +325,11 @@ impl LossWatch {
             }
             return;
         };
+
         if now < investigation.period_ends_at {
             return;
         }
+
         investigation.period_ends_at = now + PERIOD;
         investigation.periods_done += 1;
         let is_complete = investigation.periods_done == PERIODS;
@@ -329,25 +337,28 @@ impl LossWatch {
         for meter in &mut self.meters {
             has_finding |= meter.end_period(&self.load, now);
         }
+
         if is_complete {
             self.meters.iter_mut().for_each(|meter| meter.judge(now));
         } else if has_finding || !self.is_settled() {
             return;
         }
+
         let rest = if is_sending || !is_complete {
             BUSY_REST
         } else {
             IDLE_REST
         };
-        (self.investigation, self.rest_until) = (None, Some(now + rest));
+        self.investigation = None;
+        self.rest_until = Some(now + rest);
         if !self.is_settled() {
             self.suspect(now);
         }
     }
 
     fn is_settled(&self) -> bool {
-        let is_fine = |it: &LossMeter| {
-            it.quality() == PathQuality::Clean && !it.is_avoided() && !it.is_undecided()
+        let is_fine = |meter: &LossMeter| {
+            meter.quality() == PathQuality::Clean && !meter.is_avoided() && !meter.is_undecided()
         };
         self.meters.iter().all(is_fine)
     }

@@ -216,6 +216,7 @@ impl MacTable {
         if mac.is_group() {
             return Learned::Known;
         }
+
         let (moved_millis, announced_millis) = match self.records.get(&mac) {
             Some(record) if record.peer == peer => (record.moved_millis, record.announced_millis),
             Some(_) => (Some(now_millis), None),
@@ -233,6 +234,7 @@ impl MacTable {
             announced_millis,
             claimed_millis: None,
         };
+
         let learned = match self.records.insert(mac, record) {
             None => Learned::New,
             Some(old) => {
@@ -245,6 +247,7 @@ impl MacTable {
             }
         };
         self.by_age.insert((now_millis, mac));
+
         if self.records.len() > ENTRIES_MAX
             && let Some((_, oldest)) = self.by_age.pop_first()
         {

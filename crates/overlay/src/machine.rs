@@ -46,6 +46,7 @@ impl Ranking {
                 hold_down: None,
             };
         };
+
         kinds.retain(|kind| *kind != Kind::Fastdp || config.ipsec_as.is_some());
         if paths.path == EncryptedPath::Sleeve
             && let Some(at) = kinds.iter().position(|kind| *kind == Kind::Sleeve)

@@ -158,6 +158,7 @@ impl PathOffer {
         let word = words.iter().find_map(|word| word.strip_prefix(PREFIX))?;
         let mut fields = word.split(':');
         let preference = EncryptedPath::from_name(fields.next()?);
+
         let mut number = || fields.next()?.parse::<u32>().ok();
         let costs = CryptoCosts {
             wireguard_ns: number()?,
@@ -165,6 +166,7 @@ impl PathOffer {
             secretbox_ns: number()?,
         };
         let port = number()?.try_into().ok()?;
+
         let interface = match fields.next()? {
             whose @ ("kernel" | "userspace") => Some(WireguardInterface {
                 is_kernel: whose == "kernel",
@@ -173,6 +175,7 @@ impl PathOffer {
             }),
             _ => None,
         };
+
         Some(Self {
             preference,
             costs,
@@ -189,17 +192,19 @@ impl PathOffer {
             aes_gcm_ns,
             secretbox_ns,
         } = self.costs;
+
         let interface = self.interface.map_or_else(
             || "none".to_owned(),
-            |of| {
+            |interface| {
                 format!(
                     "{}:{}:{}",
-                    implementation_name(of.is_kernel),
-                    of.range,
-                    *to_hex(&of.key.0)
+                    implementation_name(interface.is_kernel),
+                    interface.range,
+                    *to_hex(&interface.key.0)
                 )
             },
         );
+
         let port = self.port;
         format!(
             "{PREFIX}{preference}:{wireguard_ns}:{aes_gcm_ns}:{secretbox_ns}:{port}:{interface}"
@@ -214,6 +219,7 @@ impl PathOffer {
             .costs
             .sleeve_ns(cipher)
             .max(theirs.costs.sleeve_ns(cipher));
+
         let (path, reason) = match (self.preference, theirs.preference, pairing) {
             (Some(ours), Some(theirs), _) if ours != theirs => (
                 EncryptedPath::Sleeve,
@@ -231,6 +237,7 @@ impl PathOffer {
             }
             _ => (EncryptedPath::Sleeve, PathChoiceReason::Cheaper),
         };
+
         NegotiatedPaths {
             path,
             reason,
@@ -241,7 +248,8 @@ impl PathOffer {
     }
 
     fn pairing(&self, theirs: &Self, outbound: bool) -> Option<WireguardPairing> {
-        let (here, there) = (self.interface?, theirs.interface?);
+        let here = self.interface?;
+        let there = theirs.interface?;
         let range = match (here.is_kernel, there.is_kernel) {
             (true, true) if here.range != there.range => return None,
             (true, _) => here.range,
@@ -310,7 +318,8 @@ impl fmt::Display for NegotiatedPaths {
             PathChoiceReason::AskedHere => write!(f, "{path}:asked-here"),
             PathChoiceReason::AskedByPeer => write!(f, "{path}:asked-by-peer"),
             PathChoiceReason::PreferencesDiffer { ours, theirs } => {
-                let (ours, theirs) = (ours.name(), theirs.name());
+                let ours = ours.name();
+                let theirs = theirs.name();
                 write!(f, "{path}:{ours}-asked-here,{theirs}-by-peer")
             }
             PathChoiceReason::BothKernels => write!(f, "{path}:both-kernels"),

@@ -198,7 +198,7 @@ struct Connection {
     accepts: AcceptedMarks,
     /// When the connection last had an input or a timer.
     active_at: Instant,
-    /// What was published last.
+    /// The entry that was last published in the forwarding table.
     published: Option<Arc<Neighbour>>,
     /// The connection's next timer, as entered in the overlay's timetable.
     due: Option<(Instant, &'static str)>,
@@ -225,7 +225,7 @@ pub struct Overlay {
     lossy: BTreeSet<LinkId>,
     /// How many connections were ever registered.
     serials: u64,
-    /// What each connection is due for.
+    /// The next timer of each connection, with its name.
     timetable: BTreeSet<(Instant, &'static str, LinkId)>,
     /// Set with the first connection.
     ticks: Option<Ticks>,
@@ -275,7 +275,8 @@ impl Overlay {
     /// A connection was added: prepares and confirms its tunnels and registers it for its remote,
     /// replacing an older connection's registration.
     pub fn handle_connection_added(&mut self, params: ConnectionParams, now: Instant) {
-        let (link, renewal) = (params.link, self.renewal(&params, now));
+        let link = params.link;
+        let renewal = self.renewal(&params, now);
         let predecessor = params
             .predecessor
             .and_then(|old| Some((old, self.unregister(old)?)));
@@ -298,10 +299,10 @@ impl Overlay {
     }
 
     fn take_loss_findings(&mut self, peer: PeerName, now: Instant) -> Option<LossWatch> {
-        let all = &mut self.loss_findings;
-        all.retain(|(_, at, _)| now < *at + LOSS_MEMORY);
-        let position = all.iter().position(|(name, ..)| *name == peer)?;
-        all.remove(position).map(|(.., findings)| findings)
+        let remembered = &mut self.loss_findings;
+        remembered.retain(|(_, at, _)| now < *at + LOSS_MEMORY);
+        let position = remembered.iter().position(|(name, ..)| *name == peer)?;
+        remembered.remove(position).map(|(.., findings)| findings)
     }
 
     /// Returns whether all connections can be handed over now, which requires that no key renewal is in progress.
@@ -309,7 +310,7 @@ impl Overlay {
         let mut renewals = self
             .connections
             .values()
-            .filter_map(|of| of.renewal.as_ref());
+            .filter_map(|connection| connection.renewal.as_ref());
         renewals.all(Renewal::is_idle)
     }
 
@@ -322,6 +323,7 @@ impl Overlay {
             key,
             ..
         } = self.connections.get(&link)?;
+
         let mut out = Writer::default();
         match renewal {
             Some(renewal) if !renewal.is_idle() => return None,
@@ -344,7 +346,8 @@ impl Overlay {
         from: &mut Reader<'_>,
         now: Instant,
     ) -> Option<()> {
-        let (link, mut renewal) = (params.link, self.renewal(&params, now));
+        let link = params.link;
+        let mut renewal = self.renewal(&params, now);
         if let Some(renewal) = &mut renewal {
             renewal.resume(from, now)?;
         }
@@ -371,21 +374,23 @@ impl Overlay {
             (None, Some(key)) => Protection::Sealed(key, Cipher::Secretbox),
             (None, None) => Protection::Clear,
         };
+
         let ticks = *self.ticks.get_or_insert_with(|| Ticks::new(now));
-        let theirs = params.overlays.as_deref();
-        let theirs = theirs.filter(|_| !self.kinds.is_empty());
+        let their_kinds = params.overlays.as_deref();
+        let their_kinds = their_kinds.filter(|_| !self.kinds.is_empty());
         // Nobody can dial the router port behind a simultaneous open.
         let has_tcp = common.contains(Capability::TcpTunnel)
-            && theirs.is_some()
+            && their_kinds.is_some()
             && params.punched_port.is_none();
         // Without a list of tunnel kinds, the tag of a hello would be that of gossip.
-        let has_hello = !common.is_empty() && theirs.is_some();
+        let has_hello = !common.is_empty() && their_kinds.is_some();
         let accepts = AcceptedMarks {
             // Every Weft release since 0.2.0 announces this. One that knows no lanes ignores them, and a link that was
             // made before an upgrade need not end to get them.
             lanes: common.contains(Capability::Quiet),
             ecn: common.contains(Capability::Ecn),
         };
+
         let config = TunnelConfig {
             punched_port: params.punched_port,
             tcp_seed: has_tcp.then(|| *self.keying.entropy.draw()),
@@ -406,7 +411,7 @@ impl Overlay {
         Ok(Connection {
             serial: self.serials + 1,
             remote: params.remote,
-            selector: PathSelector::new(&self.kinds, theirs, &config)?,
+            selector: PathSelector::new(&self.kinds, their_kinds, &config)?,
             renewal,
             key,
             paths,
@@ -433,6 +438,7 @@ impl Overlay {
         let has_indices = params.overlays.is_some() && !self.kinds.is_empty();
         let key = params.key.as_ref();
         let key = key.filter(|_| has_indices && common.contains(Capability::Renewal))?;
+
         let mut names = [self.keying.us, params.remote].map(PeerName::to_bytes);
         if !params.outbound {
             names.reverse();
@@ -482,8 +488,8 @@ impl Overlay {
     fn unregister(&mut self, link: LinkId) -> Option<Connection> {
         let connection = self.connections.remove(&link)?;
         self.lossy.remove(&link);
-        if let Some((at, why)) = connection.due {
-            self.timetable.remove(&(at, why, link));
+        if let Some((at, timer)) = connection.due {
+            self.timetable.remove(&(at, timer, link));
         }
         if self.registered.get(&connection.remote) == Some(&link) {
             self.registered.remove(&connection.remote);
@@ -559,6 +565,7 @@ impl Overlay {
             );
             return;
         }
+
         let connection = self.connections.get_mut(&link);
         let connection = connection.expect("registered connections are live");
         connection.selector.handle_event(event, now);
@@ -607,7 +614,7 @@ impl Overlay {
 
     /// Returns when to call [`Self::handle_timeout`], and the name of that timer.
     pub fn poll_timeout(&self) -> Option<(Instant, &'static str)> {
-        self.timetable.first().map(|(at, why, _)| (*at, *why))
+        self.timetable.first().map(|(at, timer, _)| (*at, *timer))
     }
 
     /// Returns the next pending output.
@@ -674,6 +681,7 @@ impl Overlay {
             return;
         };
         connection.active_at = now;
+
         while let Some(output) = connection.renewal.as_mut().and_then(Renewal::poll_output) {
             match output {
                 RenewalOutput::Keys(protection) => connection.selector.rekey(&protection),
@@ -690,6 +698,7 @@ impl Overlay {
                 }
             }
         }
+
         connection.selector.advance(&mut self.host, now);
         while let Some(output) = connection.selector.poll_output() {
             let output = match output {
@@ -721,6 +730,7 @@ impl Overlay {
             };
             self.outputs.push_back(output);
         }
+
         if connection.selector.avoids_a_tunnel() {
             self.lossy.insert(link);
         } else {
@@ -732,27 +742,29 @@ impl Overlay {
     /// Enters a connection's next timer in the timetable.
     fn schedule(&mut self, link: LinkId, now: Instant) {
         let connection = self.connections.get_mut(&link).expect("it was just used");
-        let of_keys = connection.renewal.as_ref().and_then(Renewal::poll_timeout);
+        let renewal_timer = connection.renewal.as_ref().and_then(Renewal::poll_timeout);
         let due = connection
             .selector
             .poll_timeout()
             .into_iter()
-            .chain(of_keys)
+            .chain(renewal_timer)
             .min()
             // A timer that is set for the past is not one that was handled late.
-            .map(|(at, why)| (at.max(now), why));
+            .map(|(at, timer)| (at.max(now), timer));
+
         let before = std::mem::replace(&mut connection.due, due);
         if before != due {
-            if let Some((at, why)) = before {
-                self.timetable.remove(&(at, why, link));
+            if let Some((at, timer)) = before {
+                self.timetable.remove(&(at, timer, link));
             }
-            self.timetable.extend(due.map(|(at, why)| (at, why, link)));
+            self.timetable
+                .extend(due.map(|(at, timer)| (at, timer, link)));
         }
     }
 }
 
 impl Connection {
-    /// What is to be published; the same as last time if nothing changed.
+    /// Returns the connection's entry for the forwarding table, which is the same `Arc` as last time if nothing changed.
     fn publish(&mut self, link: LinkId) -> Arc<Neighbour> {
         let neighbour = Neighbour {
             link,
@@ -763,6 +775,7 @@ impl Connection {
             accepts: self.accepts,
             predecessor: self.selector.predecessor(),
         };
+
         let published = self.published.take().filter(|last| **last == neighbour);
         let published = published.unwrap_or_else(|| Arc::new(neighbour));
         Arc::clone(self.published.insert(published))

@@ -421,6 +421,7 @@ impl Path {
             self.hold_at = Some(now + HOLD_TIMEOUT);
             return;
         }
+
         if let Some(at) = self.hold_at.take_if(|at| *at <= now) {
             // Only if this very timer is late, so that a daemon that is always late still drops a dead path.
             if now > at + LATE_THRESHOLD {
@@ -429,6 +430,7 @@ impl Path {
                 self.health.block(now);
             }
         }
+
         if context.is_translated
             && !self.is_host_busy
             && self.health.has_timed_out(None, self.probe_timeout(), now)

@@ -172,12 +172,14 @@ impl Renewal {
             since,
         };
         (self.newest.id, self.preshared.number) = (renewals.to_le_bytes()[0], renewals);
+
         let wait = if awaited > renewals {
             PAUSE
         } else {
             self.config.wait()
         };
         self.due = from.take::<bool>()?.then(|| since + wait);
+
         for _ in 0..from.take::<usize>()? {
             let (left, id): (Duration, u8) = from.take()?;
             let key = Arc::new(SessionKey::from_bytes(*from.key()?));
@@ -196,6 +198,7 @@ impl Renewal {
         let sealing = last
             .filter(|_| !self.config.outbound)
             .unwrap_or(&self.newest);
+
         let old = self.old.iter().rev().map(|(_, key)| key);
         let ring = KeyRing {
             encrypt_key: sealing.clone(),
@@ -250,6 +253,7 @@ impl Renewal {
         let names = self.config.names;
         // A dialler starts its pause later than we do. This check bounds what it can make us compute and keep.
         let has_paused = self.status.renewals == 0 || self.status.since + PAUSE / 2 <= now;
+
         match (tag, &self.stage, self.config.outbound) {
             (TAG_REQUEST, _, true) => self.request(now),
             (TAG_OFFER, Stage::Nothing, false) if has_paused => {
@@ -284,12 +288,14 @@ impl Renewal {
         if self.status.since + KEY_LIFE <= now {
             return self.fail(RenewalError::Expired);
         }
+
         let before = self.old.len();
         self.old.retain(|(until, _)| now < *until);
         if self.old.len() < before {
             self.outputs
                 .push_back(RenewalOutput::Keys(self.protection()));
         }
+
         if self.due.take_if(|due| *due <= now).is_none() {
             return;
         }

@@ -121,7 +121,7 @@ pub struct PathSelector {
     /// How many indices the peer may use. The TCP tunnel's is among them even if this end has none: a reload can take
     /// it from a link without the peer knowing.
     indices: usize,
-    /// The first choice first.
+    /// The tunnels, in order of preference.
     entries: Vec<Entry>,
     /// The limits of each entry when the last change was announced.
     published_limits: Vec<PathLimits>,
@@ -158,6 +158,7 @@ impl PathSelector {
         let indices = kinds.len() + 1;
         kinds.extend(config.tcp_seed.map(|_| Kind::Tcp));
         let ranking = Ranking::new(&kinds, config);
+
         let entry = |kind: &Kind| {
             let place = kinds.iter().position(|common| common == kind);
             let index = place.and_then(|place| u8::try_from(place).ok());
@@ -220,10 +221,11 @@ impl PathSelector {
             let tag = control.tag;
             return warn!(peer, tag, "ignoring overlay control of the other mode");
         }
+
         let mut entries = self.entries.iter();
         let Some(position) = entries.position(|entry| entry.index == control.index) else {
             let index = control.index;
-            // Not all of that list are used by every connection.
+            // A connection need not use every tunnel of the common list.
             if index.is_some_and(|index| usize::from(index) >= self.indices) {
                 warn!(
                     peer,
@@ -235,7 +237,7 @@ impl PathSelector {
 
         let entry = &mut self.entries[position];
         if entry.is_in_reserve {
-            // The other end needs it.
+            // The peer uses this standby tunnel, so start it here too.
             entry.begin(now);
         }
         match (entry.kind, control.tag, &mut entry.machine) {
@@ -255,6 +257,7 @@ impl PathSelector {
         if event.is_busy() {
             return self.activity.record_frame(now);
         }
+
         let position = self.position(event.kind());
         let Some(index) = position.filter(|index| self.entries[*index].health.is_alive) else {
             return;
@@ -310,6 +313,7 @@ impl PathSelector {
         if self.failed {
             return;
         }
+
         if self.greeting.repeat_at.is_some_and(|at| at <= now) {
             self.say_hello(true);
         }
@@ -343,17 +347,17 @@ impl PathSelector {
     /// been measured, another tunnel's is used.
     pub fn liveness(&self) -> TunnelLiveness {
         let all = || self.entries.iter().map(|entry| entry.path.liveness());
-        let own = self
+        let active = self
             .probed_index()
             .map(|index| self.entries[index].path.liveness());
-        let own = own.unwrap_or_default();
+        let active = active.unwrap_or_default();
         TunnelLiveness {
             heard_at: all().filter_map(|other| other.heard_at).max(),
-            acked_at: own.acked_at,
-            round_trip: own
+            acked_at: active.acked_at,
+            round_trip: active
                 .round_trip
                 .or_else(|| all().find_map(|other| other.round_trip)),
-            rtt: own.rtt.or_else(|| all().find_map(|other| other.rtt)),
+            rtt: active.rtt.or_else(|| all().find_map(|other| other.rtt)),
         }
     }
 
@@ -367,13 +371,13 @@ impl PathSelector {
         if self.failed {
             return None;
         }
-        let of_entries = self.entries.iter().flat_map(|entry| {
+        let tunnel_timers = self.entries.iter().flat_map(|entry| {
             [
                 (entry.path.poll_timeout(), "path probe"),
                 (entry.trusted_at, "end of a probation"),
             ]
         });
-        let of_link = [
+        let link_timers = [
             (self.loss.poll_timeout(), "loss probe"),
             (self.log.poll_timeout(), "lost probe"),
             (self.activity.poll_timeout(), "frame counters"),
@@ -381,11 +385,12 @@ impl PathSelector {
             (self.succession.poll_timeout(), "replacement of a link"),
             (self.greeting.repeat_at, "hello"),
         ];
-        let timers = of_entries
-            .chain(of_link)
+
+        let timers = tunnel_timers
+            .chain(link_timers)
             .filter_map(|(at, name)| Some((at?, name)));
-        let of_machines = self.machines().filter_map(TunnelStateMachine::poll_timeout);
-        timers.chain(of_machines).min()
+        let machine_timers = self.machines().filter_map(TunnelStateMachine::poll_timeout);
+        timers.chain(machine_timers).min()
     }
 
     /// Returns the next pending output.
@@ -425,12 +430,14 @@ impl PathSelector {
         if self.is_silent && self.best.is_some() {
             return SelectionReason::NoResponse;
         }
+
         let health = self.health();
-        if let Some(preferred) = choose_tunnel(&health).filter(|it| Some(*it) != self.best)
+        if let Some(preferred) = choose_tunnel(&health).filter(|index| Some(*index) != self.best)
             && self.loss.is_avoided(preferred)
         {
             return SelectionReason::PreferredLossy(self.entries[preferred].kind);
         }
+
         let reason = selection_reason(&self.kinds(), &health, self.best);
         if self.compatibility && reason == SelectionReason::OnlyCommon {
             SelectionReason::Compatibility
@@ -479,7 +486,7 @@ impl PathSelector {
             .extend(has_changed.then_some(SelectorOutput::Changed));
     }
 
-    /// Passes on what the tunnels' state machines say. Returns whether there was anything.
+    /// Handles the outputs of the tunnels' state machines. Returns whether there were any.
     fn drain_machines(&mut self, now: Instant) -> bool {
         let mut had_output = false;
         for index in 0..self.entries.len() {
@@ -505,6 +512,7 @@ impl PathSelector {
             tag,
             body,
         };
+
         let output = match output {
             MachineOutput::Control { tag, body } => SelectorOutput::Control(control(tag, body)),
             MachineOutput::ControlLater { tag } => {
@@ -527,7 +535,7 @@ impl PathSelector {
             MachineOutput::Acknowledged { frame_bytes } => {
                 return self.handle_acknowledgement(index, frame_bytes, now);
             }
-            MachineOutput::Failed(why) => return self.follow_failed(index, why),
+            MachineOutput::Failed(reason) => return self.follow_failed(index, reason),
         };
         self.outputs.push_back(output);
     }

@@ -115,6 +115,7 @@ impl Sleeve {
     pub(crate) fn start_translating(&mut self, has_worked: bool, now: Instant) {
         self.was_heard |= has_worked;
         self.was_acknowledged |= has_worked;
+
         let silence = if self.was_heard {
             SILENCE_TIMEOUT
         } else {
@@ -126,6 +127,7 @@ impl Sleeve {
         } else {
             HEARTBEAT_INTERVAL
         };
+
         self.translation = Some(Translation {
             heartbeat_at: now + first_wait,
             ask_at: now + silence,
@@ -158,7 +160,8 @@ impl Sleeve {
 
     /// Restores the state from a handover. Called instead of [`Self::confirm`].
     pub(crate) fn resume(&mut self, from: &mut Reader<'_>) -> Option<SavedPath> {
-        let (mut path, mut limits) = (SavedPath::default(), SavedLimits::default());
+        let mut path = SavedPath::default();
+        let mut limits = SavedLimits::default();
         self.address = from.take()?;
         let (is_acknowledged, is_heard): (bool, bool) = from.take()?;
         (self.was_acknowledged, limits.fragments_arrive) = from.take()?;
@@ -186,8 +189,8 @@ impl Sleeve {
             SleeveEvent::Special { from, kind } => self.handle_special(canonical(from), kind, now),
             SleeveEvent::CounterExhausted => {
                 self.stop();
-                let why = "datagram counter exhausted".to_owned();
-                self.outputs.push_back(SleeveOutput::Failed(why));
+                let reason = "datagram counter exhausted".to_owned();
+                self.outputs.push_back(SleeveOutput::Failed(reason));
             }
             SleeveEvent::TooBig { .. }
             | SleeveEvent::Busy
@@ -201,6 +204,7 @@ impl Sleeve {
         if !self.is_live {
             return;
         }
+
         let peer = &self.config.remote_label;
         let frame_bytes = match (tag, body) {
             (TAG_ESTABLISHED, _) if self.was_acknowledged => {
@@ -219,6 +223,7 @@ impl Sleeve {
             (TAG_PMTU_VERIFIED, _) => return info!(peer, "received truncated MTUTestAck"),
             _ => return info!(peer, tag, "ignoring unknown control message tag"),
         };
+
         self.is_check_unanswered = false;
         self.outputs
             .push_back(SleeveOutput::Acknowledged { frame_bytes });

@@ -247,6 +247,7 @@ impl Tcp {
         if self.config.outbound {
             return;
         }
+
         let is_needed = self.needs.contains(&true);
         if self.established || !is_needed {
             (self.token_at, self.retry) = (None, RETRY_MIN);
@@ -259,6 +260,7 @@ impl Tcp {
             };
             self.token_at.get_or_insert(now + pause);
         }
+
         let is_idle = self.established && !is_needed;
         self.close_at = is_idle.then(|| self.close_at.unwrap_or(now + LINGER));
     }

@@ -138,7 +138,7 @@ impl<P> TunnelOutput<P> {
             Self::Acknowledged { frame_bytes } => TunnelOutput::Acknowledged { frame_bytes },
             Self::Doubted => TunnelOutput::Doubted,
             Self::Changed => TunnelOutput::Changed,
-            Self::Failed(why) => TunnelOutput::Failed(why),
+            Self::Failed(reason) => TunnelOutput::Failed(reason),
         }
     }
 }

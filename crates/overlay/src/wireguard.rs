@@ -108,6 +108,7 @@ impl Wireguard {
     pub fn new(config: &TunnelConfig) -> Result<Self, Unusable> {
         let pairing = config.paths.and_then(|paths| paths.pairing);
         let pairing = pairing.ok_or(Unusable::Unpaired)?;
+
         let mut endpoint = canonical(config.remote_address);
         // If the dialled port is forwarded to another, the ports after it are assumed to be forwarded too.
         let (router_port, stage) = if config.outbound {
@@ -119,14 +120,15 @@ impl Wireguard {
         endpoint.set_port(port(
             config.punched_port.map_or(router_port, |_| pairing.port),
         ));
+
         let has_programs = pairing.is_kernel && pairing.port == config.local.port;
-        let of_path = TunnelConfig {
+        let path_config = TunnelConfig {
             remote_address: endpoint,
             punched_port: config.punched_port.map(|_| endpoint.port()),
             ..config.clone()
         };
         Ok(Self {
-            prober: Sleeve::new(of_path),
+            prober: Sleeve::new(path_config),
             uid: config.uid,
             pairing,
             endpoint,

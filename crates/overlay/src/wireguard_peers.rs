@@ -124,10 +124,15 @@ impl WireguardPeers {
     /// Returns the updates that bring the interface in line with this table.
     pub fn update(&mut self, table: &ForwardingTable) -> PeerDiffs {
         let tunnels = table.neighbours.values();
-        let tunnels =
-            tunnels.filter_map(|of| Some((of.link, (of.remote, of.tunnels.wireguard()?))));
+        let tunnels = tunnels.filter_map(|neighbour| {
+            Some((
+                neighbour.link,
+                (neighbour.remote, neighbour.tunnels.wireguard()?),
+            ))
+        });
         let tunnels: BTreeMap<_, _> = tunnels.collect();
         self.pass_to_successors(table);
+
         let mut changes = PeerDiffs::default();
         for gone in self.keep(|link, _| tunnels.contains_key(&link)) {
             if let Some(address) = gone.address.filter(|_| gone.is_between_kernels) {
@@ -146,7 +151,8 @@ impl WireguardPeers {
             self.update_peer(link, params, address, &mut changes);
         }
         self.are_handed_over = false;
-        let taken = changes.changed.iter().filter_map(|of| of.address?);
+
+        let taken = changes.changed.iter().filter_map(|change| change.address?);
         let taken: BTreeSet<Ipv4Addr> = taken.collect();
         let ousted = self.expire_lingering(|address| !taken.contains(&address));
         changes.removed.extend(ousted.removed);
@@ -180,17 +186,20 @@ impl WireguardPeers {
         address: Option<Ipv4Addr>,
         changes: &mut PeerDiffs,
     ) {
-        let (key, before) = (params.pairing.key, self.configured.get(&link));
+        let key = params.pairing.key;
+        let before = self.configured.get(&link);
         let Some((preshared, is_common)) = params.preshared() else {
             return;
         };
         if before.is_none() && !self.keys.insert(key) {
             return;
         }
+
         let is_between_kernels = params.pairing.is_between_kernels();
         if self.lingering.remove(&key).is_some() && !is_between_kernels && !self.are_handed_over {
             changes.removed.push(key);
         }
+
         let number = preshared.number;
         let change = PeerDiff {
             link,
@@ -211,11 +220,13 @@ impl WireguardPeers {
         if change.preshared.is_some() || change.address.is_some() {
             changes.changed.push(change);
         }
+
         let was_common = before.map_or(number, |peer| peer.common);
         let common = if is_common { number } else { was_common };
         if common != was_common && params.begins_handshakes() {
             changes.handshakes.push(key);
         }
+
         let peer = ConfiguredPeer {
             key,
             address,
@@ -263,7 +274,7 @@ impl PeerDiffs {
 
 impl PeerDiff {
     fn settings(&self) -> PeerSettings {
-        let preshared = self.preshared.as_ref().map(|of| &of.key);
+        let preshared = self.preshared.as_ref().map(|preshared| &preshared.key);
         let allowed = self
             .address
             .flatten()

@@ -72,6 +72,6 @@ pub(super) fn read_too_big(frame: EthernetView<'_>, target: Ipv6Addr) -> Option<
 fn icmp(frame: EthernetView<'_>, kind: u8) -> Option<&[u8]> {
     let packet = frame
         .ipv6()
-        .filter(|it| it.next_header() == protocol::ICMPV6)?;
-    Some(packet.payload()).filter(|it| it.first() == Some(&kind))
+        .filter(|packet| packet.next_header() == protocol::ICMPV6)?;
+    Some(packet.payload()).filter(|message| message.first() == Some(&kind))
 }

@@ -68,6 +68,7 @@ impl<'p> Decoder<'p, Framings> for SleeveDecoder<'p> {
         let Ok((sender, _)) = parse_datagram(datagram) else {
             return Decoded::Unattributed(DropReason::ShortDatagram);
         };
+
         if self.last.is_none_or(|(hop, _)| hop.remote != sender) {
             let mut hops = self.plan.neighbour(sender).into_iter().flat_map(Hop::all);
             self.last = hops.find_map(|hop| match &*hop.tunnel {
@@ -83,6 +84,7 @@ impl<'p> Decoder<'p, Framings> for SleeveDecoder<'p> {
                 Decoded::Unattributed(DropReason::UnknownSender)
             };
         };
+
         let bytes = datagram.len();
         let predecessors = &self.plan.framing.predecessors;
         let opened = if predecessors.is_empty() {
@@ -211,12 +213,12 @@ impl<'p, H: HandshakeHandler> Decoder<'p, Framings> for WireguardDecoder<'p, '_,
             }
             None => return Decoded::Unattributed(DropReason::UnknownSender),
         }
-        let (table, tell) = (handshakes.table(), &mut |event| {
-            handshakes.queue_event(event)
-        });
+
+        let table = handshakes.table();
+        let queue_event = &mut |event| handshakes.queue_event(event);
         let opened = self
             .inbound
-            .open(table, self.from, datagram, self.now, tell);
+            .open(table, self.from, datagram, self.now, queue_event);
         match (opened, self.hop()) {
             (Ok(None), _) => Decoded::Consumed,
             (Ok(Some(packet)), Some(hop)) => Decoded::Frames(hop, packet),

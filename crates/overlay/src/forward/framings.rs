@@ -95,10 +95,12 @@ impl Framing for Framings {
         frame: WrittenFrame<'_>,
     ) {
         match tunnel {
-            Tunnel::Sleeve(of) | Tunnel::Tcp(of) => {
-                self.sleeve.write_frame_head(of, envelope, head, frame)
+            Tunnel::Sleeve(tunnel) | Tunnel::Tcp(tunnel) => {
+                self.sleeve.write_frame_head(tunnel, envelope, head, frame)
             }
-            Tunnel::Wireguard(of) => self.wireguard.write_frame_head(of, envelope, head, frame),
+            Tunnel::Wireguard(tunnel) => self
+                .wireguard
+                .write_frame_head(tunnel, envelope, head, frame),
         }
     }
 

@@ -314,7 +314,7 @@ fn path_follows_df_bit_size_and_trust_in_fragmentation() {
         );
     }
     assert_eq!(
-        [Ipv6, DontFragment].map(|it| it.reported_mtu(1150)),
+        [Ipv6, DontFragment].map(|class| class.reported_mtu(1150)),
         [1280, 1150]
     );
     assert_eq!(

@@ -73,10 +73,12 @@ impl<F: Framing> CapturePath<F> {
         let Some(ethernet) = EthernetView::new(frame) else {
             return counters.count_drop(DropReason::MalformedFrame);
         };
-        let (source, destination) = (ethernet.source(), ethernet.destination());
+        let source = ethernet.source();
+        let destination = ethernet.destination();
         let Ok(gso_layout) = complete(header, frame) else {
             return counters.count_drop(DropReason::MalformedFrame);
         };
+
         let verdict = match self.recent {
             Some((from, to, peer, next_hop)) if (from, to) == (source, destination) => {
                 CaptureVerdict::Unicast {
@@ -89,6 +91,7 @@ impl<F: Framing> CapturePath<F> {
         if gso_layout.is_none() && mss::is_syn(frame) {
             clamp(table, verdict, frame);
         }
+
         let outgoing = OutgoingFrame {
             frame,
             gso_layout: gso_layout.as_ref(),
@@ -105,8 +108,8 @@ impl<F: Framing> CapturePath<F> {
                     origin: table.us(),
                     destination: peer,
                 };
-                let way = table.active_hop(next_hop);
-                self.send(table, envelope, way, outgoing, counters, sink);
+                let route = table.active_hop(next_hop);
+                self.send(table, envelope, route, outgoing, counters, sink);
             }
             CaptureVerdict::Broadcast(hops) => {
                 for &hop in hops {
@@ -114,8 +117,8 @@ impl<F: Framing> CapturePath<F> {
                         origin: table.us(),
                         destination: hop.peer,
                     };
-                    let way = table.active_hop(hop);
-                    self.send(table, envelope, way, outgoing, counters, sink);
+                    let route = table.active_hop(hop);
+                    self.send(table, envelope, route, outgoing, counters, sink);
                 }
             }
         }
@@ -134,36 +137,39 @@ impl<F: Framing> CapturePath<F> {
         let Ok(gso_layout) = complete(header, frame) else {
             return counters.count_drop(DropReason::MalformedFrame);
         };
+
         let fib = table.fib();
-        let one;
+        let unicast_hop;
         let (origin, hops, is_copy) = match punted {
             PuntedWork::Unicast(envelope) => {
                 let Some(next) = fib.next_hop(envelope.destination) else {
                     return counters.count_drop(DropReason::NoRoute);
                 };
-                one = [next];
-                (envelope.origin, &one[..], false)
+                unicast_hop = [next];
+                (envelope.origin, &unicast_hop[..], false)
             }
             PuntedWork::PartialFlood { origin } | PuntedWork::FullFlood { origin } => {
                 (origin, fib.flood_hops(origin), true)
             }
         };
+
         for &hop in hops {
-            let way = match punted {
+            let route = match punted {
                 PuntedWork::PartialFlood { .. } => match table.active_hop(hop) {
                     // The eBPF programs have sent this copy.
                     Err(DropReason::NoTunnel) => continue,
                     Ok((hop, _)) if hop.is_flooded_by_ebpf => continue,
-                    way => way,
+                    route => route,
                 },
                 PuntedWork::Unicast(_) | PuntedWork::FullFlood { .. } => table.any_hop(hop),
             };
-            if let Ok((hop, _)) = way
+            if let Ok((hop, _)) = route
                 && gso_layout.is_none()
                 && mss::is_syn(frame)
             {
                 mss::clamp(frame, hop.limits.mtu_bytes);
             }
+
             let outgoing = OutgoingFrame {
                 frame,
                 gso_layout: gso_layout.as_ref(),
@@ -177,7 +183,7 @@ impl<F: Framing> CapturePath<F> {
                 origin,
                 destination,
             };
-            self.send(table, envelope, way, outgoing, counters, sink);
+            self.send(table, envelope, route, outgoing, counters, sink);
         }
     }
 
@@ -197,15 +203,16 @@ impl<F: Framing> CapturePath<F> {
         &mut self,
         table: &CompiledTable<F>,
         envelope: Envelope,
-        way: Result<(&Hop<F>, UdpPath), DropReason>,
+        route: Result<(&Hop<F>, UdpPath), DropReason>,
         outgoing: OutgoingFrame<'_>,
         counters: &Counters,
         sink: &mut impl PacketSink<F>,
     ) {
-        let way = match way {
-            Ok(way) => way,
+        let route = match route {
+            Ok(route) => route,
             Err(reason) => return counters.count_drop(reason),
         };
+
         let is_ip = matches!(
             outgoing.frame.get(12..14),
             Some([0x08, 0x00] | [0x86, 0xdd])
@@ -218,14 +225,19 @@ impl<F: Framing> CapturePath<F> {
             self.reported = Some(envelope.destination);
             sink.sent_to(envelope.destination);
         }
+
         let framing = &table.framing;
-        let answer = self
+        let icmp_error = self
             .egress
-            .send(framing, way, envelope, outgoing, counters, sink);
-        if let Some(mut answer) = answer {
-            tracing::debug!(mtu = way.0.limits.mtu_bytes, peer = %envelope.destination, "telling the sender what fits");
-            let back = answer.address_to_sender(table.us(), envelope);
-            inject_whole(InjectMetadata::without_flooding(back), answer.frame(), sink);
+            .send(framing, route, envelope, outgoing, counters, sink);
+        if let Some(mut icmp_error) = icmp_error {
+            tracing::debug!(mtu = route.0.limits.mtu_bytes, peer = %envelope.destination, "telling the sender what fits");
+            let reply_envelope = icmp_error.address_to_sender(table.us(), envelope);
+            inject_whole(
+                InjectMetadata::without_flooding(reply_envelope),
+                icmp_error.frame(),
+                sink,
+            );
         }
     }
 }
@@ -241,15 +253,15 @@ fn complete(header: &VnetHeader, frame: &mut [u8]) -> Result<Option<GsoLayout>, 
 
 /// Clamps the MSS of a SYN to the MTU of each tunnel that it takes.
 fn clamp<F: Framing>(table: &CompiledTable<F>, verdict: CaptureVerdict<'_>, frame: &mut [u8]) {
-    let mut by = |hop: NextHop| {
+    let mut clamp_to_hop = |hop: NextHop| {
         if let Ok((hop, _)) = table.active_hop(hop) {
             mss::clamp(frame, hop.limits.mtu_bytes);
         }
     };
     match verdict {
         CaptureVerdict::Drop(_) => {}
-        CaptureVerdict::Unicast { next_hop, .. } => by(next_hop),
-        CaptureVerdict::Broadcast(hops) => hops.iter().copied().for_each(by),
+        CaptureVerdict::Unicast { next_hop, .. } => clamp_to_hop(next_hop),
+        CaptureVerdict::Broadcast(hops) => hops.iter().copied().for_each(clamp_to_hop),
     }
 }
 
@@ -262,20 +274,23 @@ fn decide_and_learn<'p, F: Framing>(
     let Some(ethernet) = EthernetView::new(frame) else {
         return CaptureVerdict::Drop(DropReason::MalformedFrame);
     };
-    let (source, destination) = (ethernet.source(), ethernet.destination());
+    let source = ethernet.source();
+    let destination = ethernet.destination();
     let us = table.us();
+
     let (verdict, is_current, is_claim_due) = {
         let macs = macs.read().unwrap_or_else(PoisonError::into_inner);
         let verdict = decide_captured(table.fib(), &macs, source, destination);
-        let is_elsewhere = verdict == CaptureVerdict::Drop(DropReason::Injected);
-        let is_claim_due =
-            is_elsewhere && macs.is_local_move_due(source, is_announcement(frame), now_millis);
+        let is_known_elsewhere = verdict == CaptureVerdict::Drop(DropReason::Injected);
+        let is_claim_due = is_known_elsewhere
+            && macs.is_local_move_due(source, is_announcement(frame), now_millis);
         (
             verdict,
             macs.is_current(source, us, now_millis),
             is_claim_due,
         )
     };
+
     if verdict == CaptureVerdict::Drop(DropReason::Injected) {
         tracing::debug!(%source, %destination, "captured frame is associated with another peer");
         if is_claim_due {

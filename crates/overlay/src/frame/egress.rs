@@ -151,7 +151,7 @@ pub struct Egress<F: Framing> {
     taken: usize,
     /// The batch that is flushed early when all are in use.
     victim: usize,
-    /// Room for one segment that must be cut again or quoted.
+    /// A buffer for one segment that must be fragmented, or quoted in an ICMP error.
     scratch: Box<[u8]>,
     /// The lanes of the flows that this thread sends.
     pub(crate) lanes: LaneTable,
@@ -199,15 +199,20 @@ impl<F: Framing> Egress<F> {
         if hop.activity.record_frame() {
             sink.busy(hop.link);
         }
+
         let frame_bytes = gso_layout.map_or(frame.len(), GsoLayout::max_segment_bytes);
         let class = IpClass::of(frame);
-        let way = choose_send_mode(class, frame_bytes, hop.limits, is_copy);
-        if matches!(way, SendMode::Df | SendMode::NonDf | SendMode::Fragment) {
+        let send_mode = choose_send_mode(class, frame_bytes, hop.limits, is_copy);
+        if matches!(
+            send_mode,
+            SendMode::Df | SendMode::NonDf | SendMode::Fragment
+        ) {
             hop.counters
                 .count_sent(gso_layout.map_or(1, GsoLayout::count), frame.len());
         }
+
         path.marks = self.mark(hop, frame, counters, sink);
-        let mut batch = SendContext {
+        let mut context = SendContext {
             framing,
             hop,
             path,
@@ -215,21 +220,21 @@ impl<F: Framing> Egress<F> {
             counters,
             sink,
         };
-        match way {
-            SendMode::Df => self.append_all(&mut batch, true, outgoing),
-            SendMode::NonDf => self.append_all(&mut batch, false, outgoing),
-            SendMode::Fragment => self.append_fragments(&mut batch, outgoing),
+        match send_mode {
+            SendMode::Df => self.append_all(&mut context, true, outgoing),
+            SendMode::NonDf => self.append_all(&mut context, false, outgoing),
+            SendMode::Fragment => self.append_fragments(&mut context, outgoing),
             SendMode::Drop(reason) => hop.counters.count_drop(reason, counters),
             SendMode::AnswerTooBig => {
                 hop.counters.count_drop(DropReason::TooBig, counters);
-                let first = match gso_layout {
+                let first_segment = match gso_layout {
                     None => frame,
                     Some(gso_layout) => {
                         let len = gso_layout.write(frame, 0, &mut self.scratch);
                         &self.scratch[..len]
                     }
                 };
-                return IcmpError::too_big(first, class.reported_mtu(hop.limits.mtu_bytes));
+                return IcmpError::too_big(first_segment, class.reported_mtu(hop.limits.mtu_bytes));
             }
         }
         None
@@ -244,7 +249,7 @@ impl<F: Framing> Egress<F> {
         counters: &Counters,
         sink: &mut impl PacketSink<F>,
     ) -> Marks {
-        // The copies of a flooded frame are a flow for each neighbour.
+        // The hash includes the neighbour, so each copy of a flooded frame counts as a separate flow.
         let hash = || flow::hash(frame, hop.marking.seed ^ hop.remote.to_u64());
         let queue = match hop.marking.queueing {
             Queueing::None => Queue::Default,
@@ -274,7 +279,7 @@ impl<F: Framing> Egress<F> {
 
     fn append_all<O: PacketSink<F>>(
         &mut self,
-        batch: &mut SendContext<'_, F, O>,
+        context: &mut SendContext<'_, F, O>,
         is_df: bool,
         outgoing: OutgoingFrame<'_>,
     ) {
@@ -282,73 +287,76 @@ impl<F: Framing> Egress<F> {
             frame, gso_layout, ..
         } = outgoing;
         let Some(gso_layout) = gso_layout else {
-            self.append(batch, is_df, (frame.len(), None), |out| {
+            self.append(context, is_df, (frame.len(), None), |out| {
                 out.copy_from_slice(frame)
             });
             return;
         };
+
         for index in 0..gso_layout.count() {
             let gso = self.append(
-                batch,
+                context,
                 is_df,
                 (gso_layout.segment_len(index), Some(gso_layout)),
                 |out| {
                     gso_layout.write(frame, index, out);
                 },
             );
-            // One segment, one datagram: equal sizes are what the kernel batches best.
+            // Each segment gets its own datagram, because the kernel batches datagrams of equal size best.
             gso.finish_datagram();
         }
     }
 
     fn append_fragments<O: PacketSink<F>>(
         &mut self,
-        batch: &mut SendContext<'_, F, O>,
+        context: &mut SendContext<'_, F, O>,
         outgoing: OutgoingFrame<'_>,
     ) {
         let OutgoingFrame {
             frame, gso_layout, ..
         } = outgoing;
         let Some(gso_layout) = gso_layout else {
-            return self.append_fragments_of(batch, frame);
+            return self.append_fragments_of(context, frame);
         };
+
         let mut scratch = std::mem::take(&mut self.scratch);
         for index in 0..gso_layout.count() {
             let len = gso_layout.write(frame, index, &mut scratch);
-            self.append_fragments_of(batch, &scratch[..len]);
+            self.append_fragments_of(context, &scratch[..len]);
         }
         self.scratch = scratch;
     }
 
     fn append_fragments_of<O: PacketSink<F>>(
         &mut self,
-        batch: &mut SendContext<'_, F, O>,
+        context: &mut SendContext<'_, F, O>,
         frame: &[u8],
     ) {
-        let Some(mut gso_layout) = Fragmenter::new(frame, batch.hop.limits.mtu_bytes) else {
-            return batch.counters.count_drop(DropReason::MalformedFrame);
+        let Some(mut fragmenter) = Fragmenter::new(frame, context.hop.limits.mtu_bytes) else {
+            return context.counters.count_drop(DropReason::MalformedFrame);
         };
-        while let Some(frame_bytes) = gso_layout.next_len() {
-            self.append(batch, true, (frame_bytes, None), |out| {
-                gso_layout.write_next(frame, out);
+        while let Some(frame_bytes) = fragmenter.next_len() {
+            self.append(context, true, (frame_bytes, None), |out| {
+                fragmenter.write_next(frame, out);
             });
         }
     }
 
-    /// Appends a frame to the batch for its tunnel, DF setting and queue. That is flushed first if it has no room or another
-    /// traffic class, which can change within a flow.
+    /// Appends a frame to the batch for its tunnel, DF setting and queue. The batch is flushed first if it is full or has
+    /// a different traffic class, which can change within a flow.
     fn append<O: PacketSink<F>>(
         &mut self,
-        batch: &mut SendContext<'_, F, O>,
+        context: &mut SendContext<'_, F, O>,
         is_df: bool,
         (frame_bytes, gso_layout): (usize, Option<&GsoLayout>),
         write: impl FnOnce(&mut [u8]),
     ) -> &mut GsoBatch<F> {
-        let (tunnel, mut taken) = (&batch.hop.tunnel, self.batches[..self.taken].iter());
+        let tunnel = &context.hop.tunnel;
+        let mut taken = self.batches[..self.taken].iter();
         let Marks {
             traffic_class,
             queue,
-        } = batch.path.marks;
+        } = context.path.marks;
         let index = match taken.position(|gso| gso.is_assigned_to(tunnel, is_df, queue)) {
             Some(index) => index,
             None if self.taken < BATCHES_MAX => {
@@ -360,23 +368,25 @@ impl<F: Framing> Egress<F> {
                 self.victim
             }
         };
+
         let gso = &mut self.batches[index];
         if !gso.is_assigned_to(tunnel, is_df, queue)
             || gso.traffic_class() != Some(traffic_class)
             || !gso.has_room(frame_bytes)
         {
-            flush_batch(gso, batch.counters, batch.sink);
-            gso.begin(batch.framing, tunnel, batch.path, is_df);
+            flush_batch(gso, context.counters, context.sink);
+            gso.begin(context.framing, tunnel, context.path, is_df);
         }
-        if gso.datagrams() == WORTH_BATCHING && batch.hop.activity.record_batch() {
-            batch.sink.batch_needed(batch.hop.link, tunnel);
+        if gso.datagrams() == WORTH_BATCHING && context.hop.activity.record_batch() {
+            context.sink.batch_needed(context.hop.link, tunnel);
         }
-        let appended = gso.append_segment(batch.envelope, (frame_bytes, gso_layout), write);
+
+        let appended = gso.append_segment(context.envelope, (frame_bytes, gso_layout), write);
         if let Err(FrameTooBig { limit_bytes }) = appended {
-            batch
+            context
                 .hop
                 .counters
-                .count_drop(DropReason::TooBigDatagram, batch.counters);
+                .count_drop(DropReason::TooBigDatagram, context.counters);
             tracing::debug!(
                 frame_bytes,
                 limit_bytes,
@@ -404,7 +414,7 @@ fn hop_for_envelope<'p, F: Framing>(
     Some((other, path))
 }
 
-/// What all appends of one `send` share.
+/// The arguments that all appends of one `send` call share.
 struct SendContext<'a, F: Framing, O> {
     framing: &'a F,
     hop: &'a Hop<F>,
@@ -422,6 +432,7 @@ fn flush_batch<F: Framing>(
     let Some((link, tunnel)) = gso.tunnel() else {
         return;
     };
+
     let is_sent = gso.flush(|path, is_df, bytes, datagram_bytes| {
         debug_assert!(bytes.len() <= UDP_PAYLOAD_MAX_BYTES, "one run is one call");
         sink.transmit(&tunnel, path, is_df, bytes, datagram_bytes);

@@ -64,12 +64,14 @@ impl Fib {
             peers: HashMap::with_capacity(routes.peers.len()),
             hop_count: 0,
         };
+
         for peer in neighbours {
             fib.add_hop(peer);
         }
         for &peer in &routes.peers {
             fib.peers.entry(peer).or_default().is_listed = true;
         }
+
         for (&peer, &hop) in &routes.unicast {
             let hop = fib.add_hop(hop);
             fib.peers.entry(peer).or_default().next = Some(hop);
@@ -226,6 +228,7 @@ pub fn decide_received<'w, S>(
         origin,
         destination,
     } = envelope;
+
     match class {
         FrameKind::Traffic => {}
         // Routes learn of a neighbour a moment after its tunnel wants to be established.
@@ -236,12 +239,14 @@ pub fn decide_received<'w, S>(
             return ReceiveVerdict::Drop(DropReason::ForeignSpecial);
         }
     }
+
     let (Some(from), Some(to)) = (fib.listed(origin), fib.listed(destination)) else {
         return ReceiveVerdict::Drop(DropReason::UnknownPeer);
     };
     if origin == fib.us {
         return ReceiveVerdict::Drop(DropReason::OwnOrigin);
     }
+
     let is_from_parent = from.reverse_path.is_parent(via);
     if destination != fib.us {
         // The last hop cannot close a loop, unless the destination floods the frame and we then pass it on.
@@ -254,6 +259,7 @@ pub fn decide_received<'w, S>(
             Some(next_hop) => ReceiveVerdict::Relay { next_hop },
         };
     }
+
     if !is_from_parent && via != origin {
         // An origin that is our neighbour sends us its own copy.
         let is_surplus = ethernet.destination().is_group() && from.reverse_path.is_parent(origin);
@@ -261,6 +267,7 @@ pub fn decide_received<'w, S>(
             return ReceiveVerdict::Drop(DropReason::ReversePath);
         }
     }
+
     let is_local = |macs: &MacTable| macs.lookup(ethernet.destination()) == Some(fib.us);
     ReceiveVerdict::Deliver {
         pass_on: if !is_from_parent || macs.is_none_or(is_local) {

@@ -13,15 +13,18 @@ pub fn hash(frame: &[u8], seed: u64) -> u64 {
     let Some(ethernet) = EthernetView::new(frame) else {
         return seed;
     };
+
     let (addresses, protocol, payload) = if let Some(ip) = ethernet.ipv4() {
         let payload = if ip.is_fragment() { &[] } else { ip.payload() };
         (&ethernet.payload()[12..20], ip.protocol(), payload)
     } else if let Some(ip) = ethernet.ipv6() {
         (&ethernet.payload()[8..40], ip.next_header(), ip.payload())
     } else {
-        let (destination, source) = (&frame[..8], &frame[4..12]);
+        let destination = &frame[..8];
+        let source = &frame[4..12];
         return add(add(seed, destination), source);
     };
+
     let transport = match (protocol, payload.first_chunk()) {
         (protocol::TCP, Some(ports)) => 2 << 32 | u64::from(u32::from_ne_bytes(*ports)),
         (protocol::ICMP | protocol::ICMPV6, _) => 1,

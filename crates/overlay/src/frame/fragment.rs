@@ -62,17 +62,20 @@ impl Fragmenter {
             6 => Self::of_ipv6(ip, mtu_bytes),
             _ => Self::of_ipv4(ip, mtu_bytes),
         };
-        fragmenter.filter(|it| it.piece_bytes > 0)
+        fragmenter.filter(|fragmenter| fragmenter.piece_bytes > 0)
     }
 
     fn of_ipv6(ip: &[u8], mtu_bytes: usize) -> Option<Self> {
         let header: &[u8; IPV6_HEADER_BYTES] = ip.first_chunk()?;
         let ip =
             ip.get(..IPV6_HEADER_BYTES + usize::from(u16::from_be_bytes([header[4], header[5]])))?;
+
         // Each pair is the offset of a "next header" field, and that of the header which it announces.
-        let (mut seen, mut repeated) = ((6, IPV6_HEADER_BYTES), (6, IPV6_HEADER_BYTES));
+        let mut seen = (6, IPV6_HEADER_BYTES);
+        let mut repeated = (6, IPV6_HEADER_BYTES);
         for _ in 0..EXTENSIONS_MAX {
-            let (kind, at) = (ip[seen.0], seen.1);
+            let kind = ip[seen.0];
+            let at = seen.1;
             if ![HOP_BY_HOP, ROUTING, DESTINATION_OPTIONS].contains(&kind) {
                 break;
             }
@@ -81,6 +84,7 @@ impl Fragmenter {
                 repeated = seen;
             }
         }
+
         let ((next_header_at, header_bytes), payload_at, fragment) = if ip[seen.0] == FRAGMENT {
             (
                 seen,
@@ -91,6 +95,7 @@ impl Fragmenter {
             let [a, b, c, d] = identification_of(ip.get(repeated.1..)?).to_be_bytes();
             (repeated, repeated.1, [ip[repeated.0], 0, 0, 0, a, b, c, d])
         };
+
         Some(Self {
             header_bytes,
             payload_at,
@@ -113,6 +118,7 @@ impl Fragmenter {
         if total_bytes < header_bytes || total_bytes > ip.len() {
             return None;
         }
+
         let piece_bytes = mtu_bytes.checked_sub(header_bytes)? & !7;
         let payload_bytes = total_bytes - header_bytes;
         let is_df = u16::from_be_bytes([ip[6], ip[7]]) & DONT_FRAGMENT != 0;
@@ -147,7 +153,9 @@ impl Fragmenter {
         let repeated = ETHERNET_BYTES + self.header_bytes;
         headers[..repeated].copy_from_slice(&frame[..repeated]);
         payload.copy_from_slice(&frame[ETHERNET_BYTES + self.payload_at..][self.next..end]);
-        let (ip, has_more) = (&mut headers[ETHERNET_BYTES..], end < self.payload_bytes);
+
+        let ip = &mut headers[ETHERNET_BYTES..];
+        let has_more = end < self.payload_bytes;
         match self.version {
             Version::Ipv4(identification) => {
                 ip[2..4].copy_from_slice(&((len - ETHERNET_BYTES) as u16).to_be_bytes());
@@ -178,6 +186,7 @@ impl Fragmenter {
                 ip[self.header_bytes..].copy_from_slice(&fragment);
             }
         }
+
         self.next = end;
         Some(len)
     }
@@ -207,10 +216,10 @@ mod tests {
             let len = vector["input"]["frame_len"].as_u64().unwrap() as usize;
             frame.extend((0..len - frame.len()).map(|i| i as u8));
             let mtu = vector["input"]["mtu"].as_u64().unwrap() as usize;
-            let mut gso_layout = Fragmenter::new(&frame, mtu).unwrap();
+            let mut fragmenter = Fragmenter::new(&frame, mtu).unwrap();
             let mut out = [0; 1500];
             for piece in vector["expect"].as_array().unwrap() {
-                let len = gso_layout.write_next(&frame, &mut out).unwrap();
+                let len = fragmenter.write_next(&frame, &mut out).unwrap();
                 assert_eq!(len as u64, piece["len"].as_u64().unwrap(), "{vector}");
                 assert_eq!(hex(&out[14..34]), piece["ip_header"].as_str().unwrap());
                 assert_eq!(
@@ -218,7 +227,7 @@ mod tests {
                     piece["sha256"].as_str().unwrap()
                 );
             }
-            assert_eq!(gso_layout.write_next(&frame, &mut out), None);
+            assert_eq!(fragmenter.write_next(&frame, &mut out), None);
         }
     }
 
@@ -236,10 +245,10 @@ mod tests {
             Some([out[18], out[19]])
         };
         // The same sum: as two datagrams with their checksums have.
-        let (mut one, mut two) = ([0; 32], [0; 32]);
-        (one[9], two[11]) = (1, 1);
-        assert_ne!(identification(one), identification(two));
-        assert!(identification(one).is_some());
+        let (mut first, mut second) = ([0; 32], [0; 32]);
+        (first[9], second[11]) = (1, 1);
+        assert_ne!(identification(first), identification(second));
+        assert!(identification(first).is_some());
     }
 
     #[test]
@@ -248,9 +257,9 @@ mod tests {
         let mut frame = unhex(vectors[0]["input"]["frame_header_34"].as_str().unwrap());
         frame[16..18].copy_from_slice(&60_u16.to_be_bytes());
         frame.resize(100, 0xee);
-        let mut gso_layout = Fragmenter::new(&frame, 1400).unwrap();
-        assert_eq!(gso_layout.write_next(&frame, &mut [0; 1500]), Some(74));
-        assert_eq!(gso_layout.write_next(&frame, &mut [0; 1500]), None);
+        let mut fragmenter = Fragmenter::new(&frame, 1400).unwrap();
+        assert_eq!(fragmenter.write_next(&frame, &mut [0; 1500]), Some(74));
+        assert_eq!(fragmenter.write_next(&frame, &mut [0; 1500]), None);
     }
 
     proptest! {
@@ -264,10 +273,10 @@ mod tests {
                 frame[14] = 0x40 | (frame[14] & 15);
                 frame[16] = 0;
             }
-            if let Some(mut gso_layout) = Fragmenter::new(&frame, mtu) {
+            if let Some(mut fragmenter) = Fragmenter::new(&frame, mtu) {
                 let mut out = [0; 400];
                 let mut pieces = 0;
-                while let Some(len) = gso_layout.write_next(&frame, &mut out) {
+                while let Some(len) = fragmenter.write_next(&frame, &mut out) {
                     prop_assert!(len <= mtu + 14);
                     pieces += 1;
                     prop_assert!(pieces < 100);
@@ -287,12 +296,12 @@ mod tests {
 
     #[test]
     fn ipv6_fragments_repeat_the_hop_by_hop_header_and_can_be_cut_again() {
-        let payload = Vec::from_iter((0..1232_u32).map(|it| (it % 251) as u8));
+        let payload = Vec::from_iter((0..1232_u32).map(|index| (index % 251) as u8));
         let start = [0x86, 0xdd, 0x60, 0, 0, 0, 4, 0xd8, HOP_BY_HOP, 64];
         let hop_by_hop = [17, 0, 1, 4, 0, 0, 0, 0];
         let frame = [&[2; 12][..], &start, &[7; 32], &hop_by_hop, &payload].concat();
         let once = cut_ipv6(&frame, 1150);
-        let twice = Vec::from_iter(once.iter().flat_map(|it| cut_ipv6(it, 500)));
+        let twice = Vec::from_iter(once.iter().flat_map(|piece| cut_ipv6(piece, 500)));
         for (pieces, mtu_bytes, count) in [(&once, 1150, 2), (&twice, 500, 4)] {
             let mut whole = Vec::new();
             for (nth, piece) in pieces.iter().enumerate() {

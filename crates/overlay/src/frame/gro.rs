@@ -95,6 +95,7 @@ impl Candidate {
     ) -> Option<Self> {
         let bytes = frame.get(transport..)?;
         let is_valid = || fold(pseudo(bytes.len()) + sum(bytes)) == 0;
+
         let mut found = match key.protocol {
             protocol::TCP => {
                 let tcp = TcpView::new(bytes)?;
@@ -127,6 +128,7 @@ impl Candidate {
             }
             _ => return None,
         };
+
         key.ports.copy_from_slice(&bytes[..4]);
         found.key = key;
         Some(found)
@@ -181,6 +183,7 @@ impl GroCoalescer {
         let Some(candidate) = Candidate::parse(frame, self.merge_udp) else {
             return inject(&VnetHeader::default(), arena, &[range]);
         };
+
         if let Some(index) = self
             .flows
             .iter()
@@ -196,6 +199,7 @@ impl GroCoalescer {
             }
             self.emit(index, arena, inject);
         }
+
         if !candidate.is_mergeable || candidate.is_push {
             return inject(&VnetHeader::default(), arena, &[range]);
         }
@@ -203,6 +207,7 @@ impl GroCoalescer {
             let oldest = (0..FLOWS).min_by_key(|&i| self.flows[i].age).unwrap_or(0);
             self.emit(oldest, arena, inject);
         }
+
         let mut parts = self.spare.pop().unwrap_or_default();
         let bytes = range.len();
         parts.push(range);
@@ -247,6 +252,7 @@ impl Flow {
         {
             return false;
         }
+
         let a = &arena[self.parts[0].start..][..first.headers];
         let b = &arena[start..][..first.headers];
         let is_network_same = if first.key.is_ipv4 {
@@ -256,7 +262,9 @@ impl Flow {
         } else {
             a[..18] == b[..18] && a[20..22] == b[20..22]
         };
-        let (a, b) = (&a[first.transport..], &b[first.transport..]);
+
+        let a = &a[first.transport..];
+        let b = &b[first.transport..];
         let is_transport_same = first.key.protocol == protocol::UDP
             || (next.sequence == self.next_sequence
                 && a[8..13] == b[8..13]
@@ -284,6 +292,7 @@ impl Flow {
         let (ip, transport) =
             headers[ETHERNET_HEADER_BYTES..].split_at_mut(first.transport - ETHERNET_HEADER_BYTES);
         let transport_bytes = self.bytes - first.transport;
+
         let addresses = if first.key.is_ipv4 {
             ip[2..4].copy_from_slice(&to_u16(ip_bytes).to_be_bytes());
             ip[10..12].fill(0);
@@ -294,6 +303,7 @@ impl Flow {
             ip[4..6].copy_from_slice(&to_u16(ip_bytes - 40).to_be_bytes());
             &ip[8..40]
         };
+
         let pseudo = sum(addresses) + u64::from(first.key.protocol) + transport_bytes as u64;
         let partial = !fold(pseudo);
         let (gso, checksum_offset) = if first.key.protocol == protocol::UDP {
@@ -312,6 +322,7 @@ impl Flow {
                 16,
             )
         };
+
         let field: Range<usize> = checksum_offset..checksum_offset + 2;
         transport[field].copy_from_slice(&partial.to_be_bytes());
         VnetHeader {

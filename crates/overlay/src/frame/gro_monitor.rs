@@ -72,9 +72,12 @@ impl GroMonitor {
         if self.datagrams < WINDOW_DATAGRAMS {
             return None;
         }
-        let (datagrams, buffers) = (self.datagrams, self.buffers);
-        (self.datagrams, self.buffers) = (0, 0);
-        // Where the kernel merges, a buffer of a batch has ten and more.
+
+        let datagrams = self.datagrams;
+        let buffers = self.buffers;
+        self.datagrams = 0;
+        self.buffers = 0;
+        // When the kernel merges, a buffer of a batch holds ten or more datagrams.
         if datagrams * 4 >= buffers * 5 {
             return None;
         }
@@ -103,8 +106,10 @@ mod tests {
     }
 
     /// What the watch finds in as many equal buffers.
-    fn findings(watch: &mut GroMonitor, buffers: u64, one: ReceiveBuffer) -> Vec<GroFailure> {
-        (0..buffers).filter_map(|_| watch.observe(one, 0)).collect()
+    fn findings(watch: &mut GroMonitor, buffers: u64, repeated: ReceiveBuffer) -> Vec<GroFailure> {
+        (0..buffers)
+            .filter_map(|_| watch.observe(repeated, 0))
+            .collect()
     }
 
     #[test]

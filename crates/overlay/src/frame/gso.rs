@@ -121,12 +121,14 @@ impl<F: Framing> GsoBatch<F> {
         let Some(task) = self.task.as_ref().filter(|_| self.filled > 0) else {
             return true;
         };
+
         let start = self.start();
         let needed = task.layout.frame_head_bytes + frame_bytes;
         if self.shares(task, needed) {
             let body = self.filled - start - task.layout.head_bytes;
             return start + task.datagram_bytes(body + needed) <= UDP_PAYLOAD_MAX_BYTES;
         }
+
         let is_open = self.filled > start;
         let finished = if is_open {
             start + task.datagram_bytes(self.filled - start - task.layout.head_bytes)
@@ -170,6 +172,7 @@ impl<F: Framing> GsoBatch<F> {
             frame_head_bytes,
             ..
         } = task.layout;
+
         let limit_bytes = if task.is_df {
             task.shared_limit()
         } else {
@@ -179,12 +182,14 @@ impl<F: Framing> GsoBatch<F> {
         if task.datagram_bytes(needed) > limit_bytes {
             return Err(FrameTooBig { limit_bytes });
         }
+
         if !self.shares(task, needed) {
             self.finish_datagram();
         }
         if self.filled == self.start() {
             self.filled += head_bytes;
         }
+
         let room = &mut self.buffer[self.filled..self.filled + needed];
         let (head, frame) = room.split_at_mut(frame_head_bytes);
         let task = self.task.as_ref().expect("the train is assigned");
@@ -195,6 +200,7 @@ impl<F: Framing> GsoBatch<F> {
         };
         task.framing
             .write_frame_head(&task.tunnel, envelope, head, frame);
+
         self.filled += needed;
         self.frames += 1;
         Ok(())
@@ -206,6 +212,7 @@ impl<F: Framing> GsoBatch<F> {
         if self.filled == start {
             return;
         }
+
         self.frames = 0;
         let task = self.task.as_ref().expect("an idle train is empty");
         let body = self.filled - start - task.layout.head_bytes;
@@ -231,6 +238,7 @@ impl<F: Framing> GsoBatch<F> {
         let Some(task) = self.task.take() else {
             return true;
         };
+
         let mut rest = self.ends.as_slice();
         let mut start = 0;
         while let Some(run) = Run::first_of(start, rest) {
@@ -243,6 +251,7 @@ impl<F: Framing> GsoBatch<F> {
             start = run.end;
             rest = &rest[run.count..];
         }
+
         self.ends.clear();
         self.filled = 0;
         !std::mem::take(&mut self.is_exhausted)

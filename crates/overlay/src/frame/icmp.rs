@@ -14,7 +14,20 @@ pub const ERROR_BYTES_MAX: usize = ETHERNET_BYTES + IPV6_HEADER_BYTES + 8 + QUOT
 /// ICMPv6 types below this one report errors.
 const ICMPV6_INFORMATION: u8 = 128;
 const ICMPV6_REDIRECT: u8 = 137;
+const ICMPV6_PACKET_TOO_BIG: u8 = 2;
 const ICMP: u8 = 1;
+/// The ICMP type and code of "fragmentation needed".
+const ICMP_UNREACHABLE: u8 = 3;
+const ICMP_FRAGMENTATION_NEEDED: u8 = 4;
+/// The size of an ICMP or ICMPv6 header.
+const ICMP_HEADER_BYTES: usize = 8;
+/// The size of an IPv4 header without options.
+const PLAIN_IPV4_BYTES: usize = 20;
+/// How much of an IPv4 packet's payload is quoted after its header (RFC 792).
+const QUOTED_PAYLOAD_BYTES: usize = 8;
+const FRAGMENT_OFFSET_MASK: u16 = 0x1fff;
+/// The TTL or hop limit of an ICMP error.
+const HOP_LIMIT: u8 = 64;
 /// ICMP types that report errors; answering those with an error could go on for ever.
 const ERROR_TYPES: [u8; 5] = [3, 4, 5, 11, 12];
 
@@ -44,21 +57,24 @@ fn packet_too_big(
     if is_error || packet.source().is_unspecified() {
         return None;
     }
+
     let quoted = &offending[ETHERNET_BYTES..];
     let quoted = &quoted[..quoted.len().min(QUOTED_IPV6_BYTES_MAX)];
-    let len = ETHERNET_BYTES + IPV6_HEADER_BYTES + 8 + quoted.len();
+    let len = ETHERNET_BYTES + IPV6_HEADER_BYTES + ICMP_HEADER_BYTES + quoted.len();
     let answer = &mut out[..len];
     answer[..6].copy_from_slice(&offending[6..12]);
     answer[6..12].copy_from_slice(&offending[..6]);
     answer[12..14].copy_from_slice(&offending[12..14]);
+
     let (header, icmp) = answer[ETHERNET_BYTES..].split_at_mut(IPV6_HEADER_BYTES);
     header[..4].copy_from_slice(&[0x60, 0, 0, 0]);
-    header[4..6].copy_from_slice(&((8 + quoted.len()) as u16).to_be_bytes());
+    header[4..6].copy_from_slice(&((ICMP_HEADER_BYTES + quoted.len()) as u16).to_be_bytes());
     header[6] = protocol::ICMPV6;
-    header[7] = 64;
+    header[7] = HOP_LIMIT;
     header[8..24].copy_from_slice(&packet.destination().octets());
     header[24..40].copy_from_slice(&packet.source().octets());
-    icmp[..4].copy_from_slice(&[2, 0, 0, 0]);
+
+    icmp[..4].copy_from_slice(&[ICMPV6_PACKET_TOO_BIG, 0, 0, 0]);
     let mtu = u32::try_from(mtu_bytes).unwrap_or(u32::MAX);
     icmp[4..8].copy_from_slice(&mtu.to_be_bytes());
     icmp[8..].copy_from_slice(quoted);
@@ -76,37 +92,42 @@ fn frag_needed(
 ) -> Option<usize> {
     let ip = offending.get(ETHERNET_BYTES..)?;
     let header_bytes = usize::from(ip.first()? & 15) * 4;
-    if ip[0] >> 4 != 4 || header_bytes < 20 || ip.len() < header_bytes {
+    if ip[0] >> 4 != 4 || header_bytes < PLAIN_IPV4_BYTES || ip.len() < header_bytes {
         return None;
     }
-    let offset = u16::from_be_bytes([ip[6], ip[7]]) & 0x1fff;
+
+    let offset = u16::from_be_bytes([ip[6], ip[7]]) & FRAGMENT_OFFSET_MASK;
     let is_error = ip[9] == ICMP
         && ip
             .get(header_bytes)
-            .is_some_and(|t| ERROR_TYPES.contains(t));
+            .is_some_and(|kind| ERROR_TYPES.contains(kind));
     if offset != 0 || is_error {
         return None;
     }
-    let quoted = &ip[..ip.len().min(header_bytes + 8)];
-    let len = ETHERNET_BYTES + 28 + quoted.len();
+
+    let quoted = &ip[..ip.len().min(header_bytes + QUOTED_PAYLOAD_BYTES)];
+    let packet_bytes = PLAIN_IPV4_BYTES + ICMP_HEADER_BYTES + quoted.len();
+    let len = ETHERNET_BYTES + packet_bytes;
     let answer = &mut out[..len];
     answer[..6].copy_from_slice(&offending[6..12]);
     answer[6..12].copy_from_slice(&offending[..6]);
     answer[12..14].copy_from_slice(&offending[12..14]);
-    let (header, icmp) = answer[ETHERNET_BYTES..].split_at_mut(20);
+
+    let (header, icmp) = answer[ETHERNET_BYTES..].split_at_mut(PLAIN_IPV4_BYTES);
     header.fill(0);
     header[0] = 0x45;
     header[1] = ip[1];
-    header[2..4].copy_from_slice(&(((28 + quoted.len()) & 0xffff) as u16).to_be_bytes());
-    header[8] = 64;
+    header[2..4].copy_from_slice(&((packet_bytes & 0xffff) as u16).to_be_bytes());
+    header[8] = HOP_LIMIT;
     header[9] = ICMP;
     header[12..16].copy_from_slice(&ip[16..20]);
     header[16..20].copy_from_slice(&ip[12..16]);
     let check = fold(sum(header)).to_be_bytes();
     header[10..12].copy_from_slice(&check);
+
     icmp[..8].fill(0);
-    icmp[0] = 3;
-    icmp[1] = 4;
+    icmp[0] = ICMP_UNREACHABLE;
+    icmp[1] = ICMP_FRAGMENTATION_NEEDED;
     let mtu = u16::try_from(mtu_bytes).unwrap_or(u16::MAX);
     icmp[6..8].copy_from_slice(&mtu.to_be_bytes());
     icmp[8..].copy_from_slice(quoted);

@@ -156,12 +156,14 @@ impl LaneTable {
             Some(lane) if pause_millis < NEW_GROUP_AFTER_MILLIS => Lane::Sparse(lane.group()),
             Some(_) | None => Lane::Sparse(usage.choose_group(self.now_millis)),
         };
+
         let cost = FRAME_COST_MICROS + frame_bytes.saturating_sub(FREE_BYTES) as u64 * 4 / 5;
         let ahead = u64::from(flow.ahead_micros).saturating_sub(pause_millis * 1000) + cost;
         let lane = match before {
             Lane::Sparse(group) if ahead > BURST_MICROS => Lane::Bulk(usage.choose_lane(group)),
             Lane::Sparse(_) | Lane::Bulk(_) => before,
         };
+
         if let Lane::Bulk(lane) = lane {
             usage.record(lane, self.now_millis);
         }
@@ -245,7 +247,8 @@ mod tests {
     fn the_lanes_of_a_group_keep_one_remainder_and_their_class_over_48_hops() {
         for hops in 0..=48 {
             for bulk in (0..BULK_LANES).map(Lane::Bulk) {
-                let [sparse, bulk] = [Lane::Sparse(bulk.group()), bulk].map(|it| it.ttl() - hops);
+                let [sparse, bulk] =
+                    [Lane::Sparse(bulk.group()), bulk].map(|lane| lane.ttl() - hops);
                 assert_eq!(sparse % GROUPS, bulk % GROUPS);
                 assert!((SPARSE_TTL_MIN..BULK_TTL_MIN).contains(&sparse) && bulk >= BULK_TTL_MIN);
             }

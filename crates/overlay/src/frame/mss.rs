@@ -44,6 +44,7 @@ impl Syn {
             }
             _ => return None,
         };
+
         let flags = *frame.get(tcp + 13)?;
         let is_syn = flags & tcp_flag::SYN != 0 && frame.len() >= tcp + TCP_BYTES;
         is_syn.then_some(Self {
@@ -72,6 +73,7 @@ pub fn clamp(frame: &mut [u8], mtu_bytes: usize) {
 fn clamp_syn(tcp: &mut [u8], limit_bytes: usize) {
     let limit = u16::try_from(limit_bytes.max(MSS_FLOOR_BYTES)).unwrap_or(u16::MAX);
     let end = tcp.len().min(usize::from(tcp[12] >> 4) * 4);
+
     let mut at = TCP_BYTES;
     while at < end {
         match tcp[at..end] {

@@ -23,6 +23,9 @@ use crate::frame::send_mode::IpClass;
 use crate::frame::{ecn, mss};
 use crate::mac::{Learned, MacSighting, MacTable, is_announcement};
 
+/// The size of the destination and source MAC addresses at the start of a frame.
+const ADDRESSES_BYTES: usize = 12;
+
 /// The forwarding state used to process one received batch.
 pub struct ReceiveContext<'a, F: Framing> {
     /// The forwarding table.
@@ -45,15 +48,15 @@ impl<F: Framing> Clone for ReceiveContext<'_, F> {
 
 impl<F: Framing> Copy for ReceiveContext<'_, F> {}
 
-/// Addresses of the last frame of this batch that was for our bridge alone.
+/// The addresses of the last frame in this batch that was only for the local bridge.
 #[derive(PartialEq, Eq)]
 struct Recent {
     via: PeerName,
     injection: InjectMetadata,
-    addresses: [u8; 12],
+    addresses: [u8; ADDRESSES_BYTES],
 }
 
-/// The last frame of this batch that went on to a neighbour.
+/// The last frame in this batch that was relayed to a neighbour.
 struct Relayed {
     via: PeerName,
     envelope: Envelope,
@@ -165,6 +168,7 @@ impl<F: Framing> ReceivePath<F> {
                 return;
             }
         };
+
         let from = decoder.source();
         let via = Via { hop, from };
         let mut start = body.start;
@@ -179,6 +183,7 @@ impl<F: Framing> ReceivePath<F> {
             };
             let frame = start + part.frame.start..start + part.frame.end;
             start += part.next;
+
             if ctx.traffic_class & ecn::ECN_BITS != 0
                 && !hop.marking.ignores_ecn
                 && !ecn::decapsulate(&mut arena[frame.clone()], ctx.traffic_class)
@@ -187,6 +192,7 @@ impl<F: Framing> ReceivePath<F> {
                     .count_drop(DropReason::CongestionMark, counters);
                 continue;
             }
+
             // Replies usually take the same tunnel.
             mss::clamp(&mut arena[frame.clone()], via.hop.limits.mtu_bytes);
             self.handle_frame(ctx, via, part.envelope, arena, frame, sink);
@@ -209,6 +215,7 @@ impl<F: Framing> ReceivePath<F> {
             via.hop.counters.count_received(range.len(), ctx.now_millis);
             return self.deliver(ctx, injection, arena, range, sink);
         }
+
         let frame = &arena[range.clone()];
         let verdict = if let Some(next_hop) = self.relayed_to(via, envelope, frame) {
             ReceiveVerdict::Relay { next_hop }
@@ -216,7 +223,8 @@ impl<F: Framing> ReceivePath<F> {
             let class = F::classify(frame);
             let macs = ctx.macs.map(RwLock::read);
             let macs = macs.map(|macs| macs.unwrap_or_else(PoisonError::into_inner));
-            let (macs, via) = (macs.as_deref(), via.hop.remote);
+            let macs = macs.as_deref();
+            let via = via.hop.remote;
             decide_received(
                 table.fib(),
                 macs,
@@ -227,12 +235,14 @@ impl<F: Framing> ReceivePath<F> {
                 ctx.now_millis,
             )
         };
+
         if matches!(
             verdict,
             ReceiveVerdict::Relay { .. } | ReceiveVerdict::Deliver { .. }
         ) {
             via.hop.counters.count_received(frame.len(), ctx.now_millis);
         }
+
         match verdict {
             ReceiveVerdict::Drop(reason) => via.hop.counters.count_drop(reason, counters),
             ReceiveVerdict::Special(special) => {
@@ -268,7 +278,7 @@ impl<F: Framing> ReceivePath<F> {
         }
     }
 
-    /// Takes a frame for our bridge, and passes copies on.
+    /// Delivers a frame to the local bridge, and relays a copy to each neighbour in `pass_on` except the sender.
     #[expect(clippy::too_many_arguments, reason = "the thread's state, spelled out")]
     fn hand_in(
         &mut self,
@@ -280,8 +290,10 @@ impl<F: Framing> ReceivePath<F> {
         range: Range<usize>,
         sink: &mut impl PacketSink<F>,
     ) {
-        let (frame, origin) = (&arena[range.clone()], injection.envelope.origin);
+        let frame = &arena[range.clone()];
+        let origin = injection.envelope.origin;
         learn(ctx, origin, frame, sink);
+
         let remote = via.hop.remote;
         for &hop in pass_on.iter().filter(|hop| hop.peer != remote) {
             let envelope = Envelope {
@@ -295,6 +307,7 @@ impl<F: Framing> ReceivePath<F> {
             };
             self.relay(ctx, hop, envelope, outgoing, sink);
         }
+
         if pass_on.is_empty()
             && let Some(addresses) = frame.first_chunk()
         {
@@ -307,13 +320,14 @@ impl<F: Framing> ReceivePath<F> {
         self.deliver(ctx, injection, arena, range, sink);
     }
 
-    /// Returns the metadata of the last frame for the bridge alone, if this one has the same addresses and is no
-    /// announcement.
+    /// Returns the metadata of the last frame that was only for the local bridge, if this frame has the same addresses
+    /// and is not an announcement.
     fn recent(&self, via: Via<'_, F>, envelope: Envelope, frame: &[u8]) -> Option<InjectMetadata> {
-        let (recent, header) = (self.recent.as_ref()?, frame.first_chunk::<14>()?);
+        let recent = self.recent.as_ref()?;
+        let header = frame.first_chunk::<ETHERNET_BYTES>()?;
         let is_same = recent.via == via.hop.remote
             && recent.injection.envelope == envelope
-            && recent.addresses == header[..12]
+            && recent.addresses == header[..ADDRESSES_BYTES]
             && !is_announcement(frame);
         is_same.then_some(recent.injection)
     }
@@ -339,12 +353,14 @@ impl<F: Framing> ReceivePath<F> {
         if self.settle_too_big(ctx, injection, &arena[range.clone()], sink) {
             return;
         }
+
         if self.merging != injection {
             if ctx.macs.is_none() {
                 self.flush_gro(arena, sink);
             }
             self.merging = injection;
         }
+
         self.gro
             .push(arena, range, &mut |header: &_, arena: &_, parts: &_| {
                 sink.inject(injection, header, arena, parts);
@@ -382,8 +398,8 @@ impl<F: Framing> ReceivePath<F> {
         sink: &mut impl PacketSink<F>,
     ) {
         ctx.counters.count_drop(DropReason::TooBig);
-        if let Some(answer) = IcmpError::too_big(frame, self.bridge_mtu_bytes) {
-            self.answer(ctx, envelope, answer, sink);
+        if let Some(icmp_error) = IcmpError::too_big(frame, self.bridge_mtu_bytes) {
+            self.answer(ctx, envelope, icmp_error, sink);
         }
     }
 
@@ -395,12 +411,12 @@ impl<F: Framing> ReceivePath<F> {
         frame: &[u8],
         sink: &mut impl PacketSink<F>,
     ) {
-        let Some(mut gso_layout) = Fragmenter::new(frame, self.bridge_mtu_bytes) else {
+        let Some(mut fragmenter) = Fragmenter::new(frame, self.bridge_mtu_bytes) else {
             return ctx.counters.count_drop(DropReason::MalformedFrame);
         };
-        while let Some(len) = gso_layout.next_len() {
+        while let Some(len) = fragmenter.next_len() {
             self.piece.resize(len, 0);
-            gso_layout.write_next(frame, &mut self.piece);
+            fragmenter.write_next(frame, &mut self.piece);
             inject_whole(injection, &self.piece, sink);
         }
     }
@@ -416,8 +432,8 @@ impl<F: Framing> ReceivePath<F> {
         let ReceiveContext {
             table, counters, ..
         } = ctx;
-        let way = match table.active_hop(next_hop) {
-            Ok(way) => way,
+        let route = match table.active_hop(next_hop) {
+            Ok(route) => route,
             Err(DropReason::NoTunnel) if ctx.macs.is_none() => {
                 let injection = InjectMetadata::without_flooding(envelope);
                 if !self.settle_too_big(ctx, injection, outgoing.frame, sink) {
@@ -427,12 +443,13 @@ impl<F: Framing> ReceivePath<F> {
             }
             Err(reason) => return counters.count_drop(reason),
         };
+
         let framing = &table.framing;
-        let answer = self
+        let icmp_error = self
             .egress
-            .send(framing, way, envelope, outgoing, counters, sink);
-        if let Some(answer) = answer {
-            self.answer(ctx, envelope, answer, sink);
+            .send(framing, route, envelope, outgoing, counters, sink);
+        if let Some(icmp_error) = icmp_error {
+            self.answer(ctx, envelope, icmp_error, sink);
         }
     }
 
@@ -441,19 +458,20 @@ impl<F: Framing> ReceivePath<F> {
         &mut self,
         ctx: ReceiveContext<'_, F>,
         offending: Envelope,
-        mut answer: IcmpError,
+        mut icmp_error: IcmpError,
         sink: &mut impl PacketSink<F>,
     ) {
         let ReceiveContext {
             table, counters, ..
         } = ctx;
-        let back = answer.address_to_sender(table.us(), offending);
-        let frame = answer.frame();
-        let Some(next) = table.fib().next_hop(back.destination) else {
+        let reply_envelope = icmp_error.address_to_sender(table.us(), offending);
+        let frame = icmp_error.frame();
+        let Some(next) = table.fib().next_hop(reply_envelope.destination) else {
             return counters.count_drop(DropReason::NoRoute);
         };
+
         match table.active_hop(next) {
-            Ok(way) => {
+            Ok(route) => {
                 let outgoing = OutgoingFrame {
                     frame,
                     gso_layout: None,
@@ -461,11 +479,13 @@ impl<F: Framing> ReceivePath<F> {
                 };
                 let framing = &table.framing;
                 self.egress
-                    .send(framing, way, back, outgoing, counters, sink);
+                    .send(framing, route, reply_envelope, outgoing, counters, sink);
             }
-            Err(DropReason::NoTunnel) if ctx.macs.is_none() => {
-                inject_whole(InjectMetadata::without_flooding(back), frame, sink)
-            }
+            Err(DropReason::NoTunnel) if ctx.macs.is_none() => inject_whole(
+                InjectMetadata::without_flooding(reply_envelope),
+                frame,
+                sink,
+            ),
             Err(reason) => counters.count_drop(reason),
         }
     }
@@ -497,6 +517,7 @@ fn learn<F: Framing>(
     let Some(macs) = ctx.macs else {
         return;
     };
+
     let is_current = {
         let macs = macs.read().unwrap_or_else(PoisonError::into_inner);
         // The time of the last announcement distinguishes a looped frame from a machine that moved.
@@ -506,6 +527,7 @@ fn learn<F: Framing>(
     if is_current {
         return;
     }
+
     let learned = {
         let mut macs = macs.write().unwrap_or_else(PoisonError::into_inner);
         macs.renew(mac, origin, is_announcement(frame), ctx.now_millis)

@@ -42,6 +42,7 @@ impl Seen {
                 },
             )
         });
+
         let word = &mut piece[offset % PIECE_NUMBERS / 64];
         let bit = 1_u64 << (offset % 64);
         let fresh = *word & bit == 0;
@@ -97,7 +98,8 @@ impl Space {
 
     fn recent(&self) -> Vec<u64> {
         let word = |index: u64| {
-            let (first, offset) = (index * 64, (index * 64 % HALF_WINDOW) as usize);
+            let first = index * 64;
+            let offset = (index * 64 % HALF_WINDOW) as usize;
             let is_current = first / HALF_WINDOW == self.window;
             let below_floor = match self.floor.saturating_sub(first) {
                 count @ ..64 => (1 << count) - 1,
@@ -111,6 +113,7 @@ impl Space {
                 }
                 .word(offset)
         };
+
         let end = self.next().div_ceil(64);
         let words = (end.saturating_sub(RECENT_WORDS)..end).map(word);
         words.skip_while(|word| *word == u64::MAX).collect()
@@ -134,6 +137,7 @@ impl Space {
         if number < self.floor {
             return false;
         }
+
         let window = number / HALF_WINDOW;
         let offset = (number % HALF_WINDOW) as usize;
         if window > self.window {
@@ -145,6 +149,7 @@ impl Space {
             self.current.clear(spare);
             self.window = window;
         }
+
         if window == self.window {
             self.current.insert(offset, spare)
         } else if window + 1 == self.window {

@@ -134,6 +134,7 @@ impl GsoLayout {
         let Some(gso) = header.gso()? else {
             return Ok(None);
         };
+
         let (is_ipv4, network) = network_layer(frame).ok_or(BadGsoFrame)?;
         let ip = &frame[network..];
         let transport = usize::from(header.checksum_start);
@@ -146,6 +147,7 @@ impl GsoLayout {
         if is_ipv4 && transport != network + usize::from(ip[0] & 15) * 4 {
             return Err(BadGsoFrame);
         }
+
         let header_bytes = match frame.get(transport + 12) {
             Some(offset) if is_tcp => usize::from(offset >> 4) * 4,
             _ => 8,
@@ -155,6 +157,7 @@ impl GsoLayout {
         if header_bytes < (if is_tcp { 20 } else { 8 }) || headers >= frame.len() || segment == 0 {
             return Err(BadGsoFrame);
         }
+
         let addresses = if is_ipv4 { &ip[12..20] } else { &ip[8..40] };
         let protocol = if is_tcp { TCP } else { UDP };
         let pseudo = sum(addresses) + u64::from(protocol);
@@ -192,11 +195,13 @@ impl GsoLayout {
         let end = (start + self.segment).min(self.payload);
         let is_last = end == self.payload;
         let len = self.headers + end - start;
+
         let out = &mut out[..len];
         let payload = &frame[self.headers + start..self.headers + end];
         out[..self.headers].copy_from_slice(&frame[..self.headers]);
         out[self.headers..].copy_from_slice(payload);
         self.fix_network(out, index);
+
         let transport_bytes = to_u16(len - self.transport);
         let field = if self.is_tcp {
             fix_tcp(&mut out[self.transport..], start, index == 0, is_last);
@@ -206,6 +211,7 @@ impl GsoLayout {
             out[length..length + 2].copy_from_slice(&transport_bytes.to_be_bytes());
             self.transport + 6
         };
+
         out[field..field + 2].fill(0);
         // Transport headers are an even number of bytes, so the sum may be made in two parts; that of
         // the payload from where it was read, not from where it was written a moment ago.

@@ -42,8 +42,9 @@ impl Load {
 
     /// Returns whether the link sends at an even rate, as it does through a bottleneck.
     pub(super) fn is_steady(&self, now: Instant) -> bool {
-        let (least, most) = (self.current(now).min(), self.current(now).max());
-        self.is_bulk(now) && self.current(now).count() >= 3 && least >= most.map(|it| it / 3)
+        let least = self.current(now).min();
+        let most = self.current(now).max();
+        self.is_bulk(now) && self.current(now).count() >= 3 && least >= most.map(|rate| rate / 3)
     }
 
     /// Returns whether the link sends more than a faulty path would let it.

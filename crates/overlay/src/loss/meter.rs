@@ -285,6 +285,7 @@ impl LossMeter {
         let is_congested = rtt_min
             .zip(self.lowest_rtt)
             .is_some_and(|(rtt, (_, lowest))| rtt >= lowest + CONGESTION_DELAY);
+
         self.periods.push(Period {
             tally,
             queue_delay,
@@ -308,13 +309,23 @@ impl LossMeter {
             }
             return;
         }
+
         let keeps_losing = total.reaches(LOSSY_PERCENT)
-            && tallies().filter(|it| it.lost > 0).count() > 1
-            && tallies().all(|it| it.lost > 0 || it.sent < PERIOD_PROBES_MIN);
-        let explained = self.periods.iter().filter(|it| it.is_loss_explained);
+            && tallies().filter(|tally| tally.lost > 0).count() > 1
+            && tallies().all(|tally| tally.lost > 0 || tally.sent < PERIOD_PROBES_MIN);
+        let explained = self
+            .periods
+            .iter()
+            .filter(|period| period.is_loss_explained);
         let is_explained =
             2 * explained.count() > self.periods.len() || self.spares_small_probes(total);
-        let queue_delay = self.periods.iter().map(|it| it.queue_delay).min().flatten();
+        let queue_delay = self
+            .periods
+            .iter()
+            .map(|period| period.queue_delay)
+            .min()
+            .flatten();
+
         let quality = match self.quality() {
             // More traffic does not turn a faulty path into a full one.
             PathQuality::Lossy if total.reaches(CLEAN_PERCENT) => PathQuality::Lossy,

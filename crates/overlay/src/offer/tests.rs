@@ -159,10 +159,10 @@ proptest! {
     }
 
     #[test]
-    fn both_ends_come_to_the_same_terms(one in any_offer(), other in any_offer(), has_aes: bool) {
+    fn both_ends_come_to_the_same_terms(offer in any_offer(), other in any_offer(), has_aes: bool) {
         let cipher = if has_aes { Cipher::AesGcm } else { Cipher::Secretbox };
-        let common = |paths: NegotiatedPaths| (paths.path, paths.wireguard_ns, paths.sleeve_ns, paths.pairing.map(|of| of.range));
-        let (here, there) = (one.negotiate(&other, cipher, true), other.negotiate(&one, cipher, false));
+        let common = |paths: NegotiatedPaths| (paths.path, paths.wireguard_ns, paths.sleeve_ns, paths.pairing.map(|pairing| pairing.range));
+        let (here, there) = (offer.negotiate(&other, cipher, true), other.negotiate(&offer, cipher, false));
         prop_assert_eq!(common(here), common(there));
     }
 }

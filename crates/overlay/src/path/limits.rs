@@ -202,6 +202,7 @@ impl Limits {
         if let (Purpose::Control(round), Some(trial)) = (purpose, &mut self.trial) {
             trial.record_control(round, now);
         }
+
         let Purpose::Subject(arrived) = purpose else {
             return;
         };
@@ -212,6 +213,7 @@ impl Limits {
             Subject::Batch => self.batches.works = Some(true),
             Subject::Fragments => self.fragments.works = Some(true),
         }
+
         self.remove_subjects(|subject| match (subject, arrived) {
             (Subject::Size(size), Subject::Size(arrived_size)) => size <= arrived_size,
             _ => subject == arrived,
@@ -303,6 +305,7 @@ impl Limits {
         if !is_news || !self.mtu.is_verified || !self.config.kind.discovers_mtu() {
             return;
         }
+
         let is_first = self.announced_mtu_bytes.replace(self.mtu.bytes).is_none();
         let is_routes_mtu = is_first && self.mtu.reported == Some(self.mtu.bytes);
         self.growth = Some((
@@ -313,7 +316,9 @@ impl Limits {
                 0
             },
         ));
-        (self.changed_at, self.size_tried_at) = (Some(now), Some(now));
+
+        self.changed_at = Some(now);
+        self.size_tried_at = Some(now);
         self.batches.tried_at = None;
         self.findings.push(Finding::Mtu(self.mtu.bytes));
     }

@@ -114,8 +114,10 @@ impl Mtu {
             Some(search) if size < search.bad => search.good = search.good.max(size),
             _ if size == probe_bytes => (self.is_verified, self.search) = (true, None),
             None if size > self.bytes => {
-                let (good, bad) = (size, INITIAL_MTU_BYTES);
-                self.search = Some(Search { good, bad });
+                self.search = Some(Search {
+                    good: size,
+                    bad: INITIAL_MTU_BYTES,
+                });
             }
             Some(_) | None => {}
         }

@@ -27,6 +27,7 @@ impl Codel {
             (self.first_signal, self.is_signalling) = (None, false);
             return false;
         }
+
         if self.is_signalling {
             if now < self.next_signal {
                 return false;
@@ -46,6 +47,7 @@ impl Codel {
             self.count = earlier.max(1);
             (self.first_count, self.next_signal, self.is_signalling) = (self.count, now, true);
         }
+
         self.next_signal += INTERVAL.div_f64(f64::from(self.count).sqrt());
         true
     }

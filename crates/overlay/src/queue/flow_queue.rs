@@ -95,6 +95,7 @@ impl<T> FlowQueue<T> {
         if self.pool.has_room(size) {
             return;
         }
+
         let listed = self
             .new
             .iter()
@@ -102,6 +103,7 @@ impl<T> FlowQueue<T> {
             .map(|index| usize::from(*index));
         let fattest = listed.max_by_key(|index| self.flows[*index].packets.held(size));
         let packets = &mut self.flows[fattest.unwrap_or_default()].packets;
+
         let limit = packets.held(size) - packets.held(size) / 64;
         while packets.held(size) >= limit
             && let Some(packet) = self.pool.pop(packets)

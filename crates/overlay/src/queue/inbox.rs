@@ -85,6 +85,7 @@ impl Front {
             counters.count_drops(DropReason::ReceiveDelay, datagrams as u64);
             return None;
         }
+
         if should_signal && batch.traffic_class & ECN_BITS != 0 {
             // Decapsulation passes the mark on to the frames.
             batch.traffic_class |= CE;
@@ -209,7 +210,8 @@ impl Inbox {
     }
 
     fn choose(&mut self) -> Option<usize> {
-        let (fronts, count) = (&self.fronts, self.fronts.len());
+        let fronts = &self.fronts;
+        let count = self.fronts.len();
         if let Some(sparse) = fronts[SPARSE].arrived() {
             if fronts.iter().any(Front::needs_read) {
                 return None;
@@ -218,6 +220,7 @@ impl Inbox {
             let overdue = (0..count).find(|lane| fronts[*lane].arrived().is_some_and(is_overdue));
             return Some(overdue.unwrap_or(SPARSE));
         }
+
         let is_clear = |at: Duration| !fronts[SPARSE].is_readable || at < self.sparse_arrived;
         let may_go = |lane: &usize| fronts[*lane].arrived().is_some_and(is_clear);
         if !self.is_lane_chosen {

@@ -59,7 +59,8 @@ impl<T> Pool<T> {
     /// Creates a pool with room for so many packets of each size.
     pub(super) fn new(mut counts: [usize; SIZES]) -> Self {
         counts[LARGEST] += 1;
-        let (mut slot, mut start) = (0, 0);
+        let mut slot = 0;
+        let mut start = 0;
         let layout = std::array::from_fn(|size| {
             let layout = (counts[size], slot, start);
             slot += counts[size];
@@ -67,6 +68,7 @@ impl<T> Pool<T> {
             layout
         });
         assert!(u16::try_from(slot).is_ok(), "slots have 16-bit numbers");
+
         let mut pool = Self {
             memory: vec![0; start],
             layout,
@@ -97,8 +99,10 @@ impl<T> Pool<T> {
 
     /// Appends the packet at `packet.range` of the spare buffer to a list. There must be room for it.
     pub(super) fn push(&mut self, list: &mut Fifo, mut packet: Packet<T>) {
-        let (size, spare) = (Self::size_for(packet.range.len()), self.start(self.spare));
+        let size = Self::size_for(packet.range.len());
+        let spare = self.start(self.spare);
         packet.range = spare + packet.range.start..spare + packet.range.end;
+
         let mut slot = self.take_slot(size);
         if size == LARGEST {
             std::mem::swap(&mut slot, &mut self.spare);
@@ -107,6 +111,7 @@ impl<T> Pool<T> {
             self.memory.copy_within(packet.range.clone(), start);
             packet.range = start..start + packet.range.len();
         }
+
         self.entry(slot).0 = Some(packet);
         list.held[size] += 1;
         list.ends = Some(match list.ends {

@@ -206,8 +206,8 @@ proptest! {
         steps in prop::collection::vec((0..4, DIALLER..=ACCEPTOR, 0..15_000_u64), 0..60),
     ) {
         let mut pair = Pair::new([secs(20), secs(30)]);
-        for (what, end, millis) in steps {
-            match what {
+        for (action, end, millis) in steps {
+            match action {
                 0 => pair.ends[end].request(pair.now),
                 1 => pair.run(Duration::from_millis(millis), false),
                 _ => drop(pair.deliver(end)),
@@ -215,8 +215,8 @@ proptest! {
         }
         let awaited = pair.ends.each_ref().map(|end| end.status().renewals_target);
         pair.run(secs(3), true);
-        let [one, other] = pair.renewals();
-        prop_assert!(one == other && one >= awaited[0].max(awaited[1]));
+        let [first, second] = pair.renewals();
+        prop_assert!(first == second && first >= awaited[0].max(awaited[1]));
         prop_assert_eq!(pair.failures, [None; 2]);
     }
 }

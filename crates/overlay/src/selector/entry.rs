@@ -50,7 +50,8 @@ impl Entry {
         config: &TunnelConfig,
     ) -> Self {
         let machine = TunnelStateMachine::prepare(kind, config).inspect_err(|error| {
-            let (peer, overlay) = (&config.remote_label, kind.name());
+            let peer = &config.remote_label;
+            let overlay = kind.name();
             warn!(peer, overlay, %error, "unable to use overlay for connection");
         });
         let machine = machine.ok();
@@ -126,8 +127,11 @@ impl Entry {
         if self.is_in_reserve || !old.health.is_alive || !machine.inherit(old_machine) {
             return;
         }
-        (self.health, self.trusted_at) = (old.health, old.trusted_at);
-        (self.has_worked, self.hold_count) = (old.has_worked, old.hold_count);
+
+        self.health = old.health;
+        self.trusted_at = old.trusted_at;
+        self.has_worked = old.has_worked;
+        self.hold_count = old.hold_count;
         self.path = old.path;
         if let Some(overhead) = self.overhead() {
             self.path.handle_move(overhead, now);

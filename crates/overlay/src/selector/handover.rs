@@ -28,7 +28,9 @@ impl PathSelector {
                 .machine
                 .as_ref()
                 .map(|machine| machine.save_state(entry.path.save()));
-            let blocked = BLOCKED.iter().position(|of| *of == health.blocked);
+            let blocked = BLOCKED
+                .iter()
+                .position(|direction| *direction == health.blocked);
             out.bytes(entry.kind.name().as_bytes())
                 .put(&(health.is_alive, health.on_hold))
                 .put(&(health.established, blocked.unwrap_or_default()))

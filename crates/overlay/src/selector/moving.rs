@@ -66,7 +66,8 @@ impl PathSelector {
         novelty: Novelty,
         now: Instant,
     ) -> Option<SocketAddr> {
-        let (from, is_newest) = (canonical(from), novelty == Novelty::Newest);
+        let from = canonical(from);
+        let is_newest = novelty == Novelty::Newest;
         let entry = &mut self.entries[index];
         let machine = entry.machine.as_mut()?;
         let Some(current) = machine.sleeve_address() else {
@@ -125,10 +126,9 @@ impl PathSelector {
         if self.entries[index].kind != Kind::Sleeve {
             return;
         }
-        let (from, timeout) = (
-            from.map(canonical),
-            self.entries[index].path.probe_timeout(),
-        );
+
+        let from = from.map(canonical);
+        let timeout = self.entries[index].path.probe_timeout();
         match (record.purpose, &mut self.moves.candidate) {
             (Purpose::OtherSource, _) if reply.has(flags::NEW_ADDRESS) => {
                 self.moves

@@ -28,7 +28,9 @@ impl PathSelector {
             is_bulk: self.loss.is_bulk(now),
             is_translated: self.is_translated(),
         };
-        let (in_use, mut due, mut asks_witnesses) = (self.probed_index(), Vec::new(), false);
+        let in_use = self.probed_index();
+        let mut due = Vec::new();
+        let mut asks_witnesses = false;
         for (index, entry) in self.entries.iter_mut().enumerate() {
             let mut probes = Vec::new();
             context.is_in_use = in_use == Some(index);
@@ -98,7 +100,8 @@ impl PathSelector {
         from: Option<SocketAddr>,
         now: Instant,
     ) {
-        let (message, kind) = (received.message, self.kind_of(via));
+        let message = received.message;
+        let kind = self.kind_of(via);
         let Dialect::Native(session) = &mut self.dialect else {
             return;
         };
@@ -135,7 +138,8 @@ impl PathSelector {
         frame_bytes: usize,
         now: Instant,
     ) {
-        let (via, window) = (Via::Tunnel(index), self.entries[index].path.probe_timeout());
+        let via = Via::Tunnel(index);
+        let window = self.entries[index].path.probe_timeout();
         let matched = self.log.match_ack((via, frame_bytes), window, now);
         let Some((number, is_timed)) = matched.filter(|_| self.is_translated()) else {
             return;
@@ -227,6 +231,7 @@ impl PathSelector {
         let Dialect::Native(session) = &self.dialect else {
             return;
         };
+
         let message = session.sign(message, MESSAGE_BYTES, self.kind_of(via));
         let output = match via {
             Via::Link => {
@@ -251,7 +256,8 @@ impl PathSelector {
     /// Records what any fresh message shows about its tunnel.
     fn note_message(&mut self, via: Via, received: ReceivedMessage, now: Instant) {
         if let Via::Tunnel(index) = via {
-            let (path, message) = (&mut self.entries[index].path, received.message);
+            let path = &mut self.entries[index].path;
+            let message = received.message;
             let peer_ignores_marks = message
                 .has(flags::REPLY)
                 .then(|| message.has(flags::IGNORES_ECN));

@@ -65,11 +65,13 @@ impl PathSelector {
         let mut entries = self.entries.iter();
         let lost = entries.find(|entry| entry.has_worked && entry.health.blocked.is_some());
         let lost = lost.map(|entry| entry.health);
+
         let path_mtus = self
             .entries
             .iter()
             .filter_map(|entry| entry.path.underlay_mtu_bytes());
         let path_mtu_bytes = path_mtus.max();
+
         let judge = |entry: &Entry| {
             let health = TunnelHealth {
                 on_hold: entry.health.on_hold || entry.is_in_reserve,
@@ -133,7 +135,8 @@ impl PathSelector {
         self.entries
             .iter_mut()
             .for_each(|entry| entry.is_heard = false);
-        let (entry, peer) = (&self.entries[index], &self.config.remote_label);
+        let entry = &self.entries[index];
+        let peer = &self.config.remote_label;
         if entry.may_await_handshake() {
             info!(
                 peer,
@@ -163,14 +166,16 @@ impl PathSelector {
         }
     }
 
-    pub(super) fn follow_failed(&mut self, index: usize, why: String) {
+    pub(super) fn follow_failed(&mut self, index: usize, reason: String) {
         let entry = &mut self.entries[index];
-        (entry.health.is_alive, entry.health.established) = (false, false);
+        entry.health.is_alive = false;
+        entry.health.established = false;
         entry.path.stop();
         entry.machine.iter_mut().for_each(|machine| machine.stop());
-        let (peer, overlay) = (&self.config.remote_label, entry.kind.name());
-        warn!(peer, overlay, error = why, "overlay failed");
-        self.choose_or_fail(Some(why));
+        let peer = &self.config.remote_label;
+        let overlay = entry.kind.name();
+        warn!(peer, overlay, error = reason, "overlay failed");
+        self.choose_or_fail(Some(reason));
     }
 
     pub(super) fn choose_again(&mut self) {
@@ -182,9 +187,11 @@ impl PathSelector {
             // recovered first.
             self.entries[best].trusted_at = None;
         }
+
         if best == self.best {
             return;
         }
+
         self.best = best;
         if let Some(kind) = self.active_kind() {
             let peer = &self.config.remote_label;
@@ -198,8 +205,8 @@ impl PathSelector {
         self.outputs.push_back(SelectorOutput::Changed);
     }
 
-    /// Chooses a tunnel, or fails the connection if none is left. `why` is the reason of one that has just failed for good.
-    pub(super) fn choose_or_fail(&mut self, why: Option<String>) {
+    /// Chooses a tunnel, or fails the connection if none is left. `reason` says why a tunnel has just failed permanently.
+    pub(super) fn choose_or_fail(&mut self, reason: Option<String>) {
         if self.failed {
             return;
         }
@@ -207,8 +214,8 @@ impl PathSelector {
         if self.best.is_some() {
             return;
         }
-        let error = match why.filter(|_| self.compatibility) {
-            Some(why) => SelectorError::OnlyTunnel(why),
+        let error = match reason.filter(|_| self.compatibility) {
+            Some(reason) => SelectorError::OnlyTunnel(reason),
             None => SelectorError::NoWorkingForwarder(self.config.remote_label.clone()),
         };
         self.fail(error);

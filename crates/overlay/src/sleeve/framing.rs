@@ -101,6 +101,7 @@ impl Keys {
             Protection::Renewed(ring, _) => (&ring.encrypt_key, &ring.decrypt_keys[..]),
             Protection::Clear | Protection::Sealed(..) => (&only[0], &only[..]),
         };
+
         let make = |named: &KeyWithId, from_dialler| {
             let key = PacketKey::new(cipher, &named.key, from_dialler);
             (u64::from(named.id) << KEY_ID_SHIFT, key)

@@ -134,11 +134,13 @@ impl WireguardFraming {
         else {
             return Err(BadPacket::NoVxlan);
         };
+
         let is_whole = u16::from_be_bytes([ip[6], ip[7]]).trailing_zeros() >= 14
             && usize::from(u16::from_be_bytes([*high, *low])) == packet.len() - IP_BYTES;
         if ip[0] != PLAIN_IPV4 || ip[9] != protocol::UDP || *flags != HAS_ID || !is_whole {
             return Err(BadPacket::NoVxlan);
         }
+
         let name = |id: u16| {
             let end = tunnel.ends.iter().find(|(_, known)| *known == id);
             let name = end.map(|(name, _)| name).or_else(|| self.0.names.get(&id));
@@ -249,11 +251,14 @@ fn write_ip_and_udp(
 ) {
     const DONT_FRAGMENT: u32 = 0x4000;
     const HOPS: u32 = 64;
+
     let udp_bytes = u32::from(to_u16(UDP_BYTES + VXLAN_BYTES + frame.bytes.len()));
     let ip_bytes = u32::from(to_u16(HEADS_BYTES + frame.bytes.len()));
-    let (udp, port) = (u32::from(protocol::UDP), u32::from(tunnel.remote.port()));
+    let udp = u32::from(protocol::UDP);
+    let port = u32::from(tunnel.remote.port());
     // The kernel's WireGuard passes a congestion mark on only to a header that is ECN-capable.
     let ecn = u32::from(ecn::traffic_class(frame.bytes).unwrap_or(0) & ecn::ECN_BITS);
+
     let mut words = [
         u32::from(PLAIN_IPV4) << 24 | ecn << 16 | ip_bytes,
         DONT_FRAGMENT,
@@ -263,14 +268,16 @@ fn write_ip_and_udp(
         port << 16 | port,
         udp_bytes << 16,
     ];
+
     let [a, b, c, from, to, ports, length] = words.map(u64::from);
     words[2] |= u32::from(fold(a + b + c + from + to));
     let pseudo = from + to + u64::from(udp + udp_bytes);
-    let of_vxlan = (vxlan >> 32) + (vxlan & 0xffff_ffff);
-    words[6] |= match fold(pseudo + ports + length + of_vxlan + frame.sum()) {
+    let vxlan_sum = (vxlan >> 32) + (vxlan & 0xffff_ffff);
+    words[6] |= match fold(pseudo + ports + length + vxlan_sum + frame.sum()) {
         0 => 0xffff,
         check => u32::from(check),
     };
+
     for (place, word) in out.as_chunks_mut().0.iter_mut().zip(words) {
         *place = word.to_be_bytes();
     }

@@ -39,14 +39,18 @@ fn belief() -> impl Strategy<Value = Belief> {
 fn ways(us: u64, belief: &Belief) -> Fib {
     let children = belief.children.iter().filter(|child| **child != us);
     let parents = [(1, belief.parent), (2, belief.next_hop)];
-    let parents = parents.into_iter().filter(|(_, it)| ![0, us].contains(it));
+    let parents = parents
+        .into_iter()
+        .filter(|(_, parent)| ![0, us].contains(parent));
     let routes = Routes {
         peers: (1..=HOSTS).map(name).collect(),
         unicast: BTreeMap::from_iter(
             (belief.next_hop != us).then(|| (name(2), name(belief.next_hop))),
         ),
         broadcast: [(name(1), children.copied().map(name).collect())].into(),
-        parents: parents.map(|(of, it)| (name(of), name(it))).collect(),
+        parents: parents
+            .map(|(origin, parent)| (name(origin), name(parent)))
+            .collect(),
         ..Routes::default()
     };
     Fib::new(name(us), &routes, [])
@@ -77,7 +81,7 @@ proptest! {
         beliefs in prop::collection::vec(belief(), HOSTS as usize),
         is_flood: bool,
     ) {
-        let all = BTreeMap::from_iter((1..).zip(&beliefs).map(|(n, it)| (name(n), ways(n, it))));
+        let all = BTreeMap::from_iter((1..).zip(&beliefs).map(|(n, belief)| (name(n), ways(n, belief))));
         let (origin, first) = (name(1), &all[&name(1)]);
         // Sender, receiver and destination.
         let mut under_way = if is_flood {

@@ -119,7 +119,14 @@ fn a_policed_path_is_called_full_and_kept_but_one_with_random_loss_under_load_is
         let LinkLoss {
             active, avoided, ..
         } = loss(&pair);
-        assert_eq!(avoided.map(|it| it.1).or(active).unwrap().quality, quality);
+        assert_eq!(
+            avoided
+                .map(|(_, summary)| summary)
+                .or(active)
+                .unwrap()
+                .quality,
+            quality
+        );
         assert_eq!(used.len() == 1, quality == PathQuality::Full, "{used:?}");
     }
 }
@@ -132,7 +139,7 @@ fn an_idle_link_notices_loss_and_is_quiet_again_after_it() {
     assert!(
         loss(&pair)
             .active
-            .is_some_and(|it| it.sent >= 9 && it.lost == 0)
+            .is_some_and(|summary| summary.sent >= 9 && summary.lost == 0)
     );
     pair.loss_percent = Kind::ALL.iter().map(|kind| (*kind, 30)).collect();
     pair.run(120);

@@ -60,10 +60,10 @@ fn steady(hosts: &mut [Host; 3], frames: &mut [(VnetHeader, Vec<u8>)]) -> Steady
     drop(vec![0_u8; 100]);
     assert!(allocations() > before + counted);
     let per_round = |frames: usize, bytes: usize| (frames / 2 / ROUNDS, bytes / 2 / ROUNDS);
-    let of = |buffers: &Buffers| per_round(buffers.injected_frames, buffers.injected_bytes);
+    let injected = |buffers: &Buffers| per_round(buffers.injected_frames, buffers.injected_bytes);
     Steady {
         allocations: counted,
-        injected: [of(&back[1]), of(&out[1]), of(&out[2])],
+        injected: [injected(&back[1]), injected(&out[1]), injected(&out[2])],
     }
 }
 

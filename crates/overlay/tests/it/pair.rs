@@ -121,7 +121,7 @@ impl Pair {
             common
                 .iter()
                 .copied()
-                .filter(|it| *it != Capability::TcpTunnel)
+                .filter(|capability| *capability != Capability::TcpTunnel)
                 .collect::<Capabilities>()
         };
         let mut all_params = Vec::new();

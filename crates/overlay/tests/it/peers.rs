@@ -28,7 +28,7 @@ fn each_lane_is_a_peer_with_its_own_address_and_only_who_was_dialled_is_called()
     let mut peers = WireguardPeers::new(key(2));
     let changed = peers.update(&usual()).changed.into_iter();
     let facts: Vec<_> = changed
-        .map(|of| (of.key, of.endpoint, of.address.flatten()))
+        .map(|change| (change.key, change.endpoint, change.address.flatten()))
         .collect();
     let expected = [
         (key(1), None, "169.254.209.1".parse().ok()),
@@ -107,7 +107,7 @@ fn peers_that_the_interface_has_lost_are_told_again_and_those_of_others_named() 
     assert_eq!(peers.reconcile(&BTreeSet::from([key(1), key(9)])), [key(9)]);
     let changed = peers.update(&usual()).changed;
     assert_eq!(
-        changed.iter().map(|of| of.key).collect::<Vec<_>>(),
+        changed.iter().map(|change| change.key).collect::<Vec<_>>(),
         [key(3)]
     );
 }
@@ -175,7 +175,7 @@ fn between_kernels_a_peer_outlives_its_connection_for_as_long_as_its_address_is_
     );
     let back = peers.update(&between_kernels());
     assert_eq!((back.removed.len(), back.changed.len()), (0, 2));
-    assert!(back.changed.iter().all(|of| of.preshared.is_some()));
+    assert!(back.changed.iter().all(|change| change.preshared.is_some()));
     assert!(peers.expire_lingering(|_| false).is_empty());
 }
 

@@ -145,7 +145,7 @@ fn batches_are_tested_at_once_when_needed_and_not_again_while_idle() {
         let neighbours = pair.ends[0].neighbours();
         neighbours
             .values()
-            .all(|of| of.tunnels.sleeve().unwrap().allows_gso)
+            .all(|neighbour| neighbour.tunnels.sleeve().unwrap().allows_gso)
     };
     assert!(!takes_batches(&mut pair));
     pair.traffic = vec![Signal::Busy, Signal::BatchNeeded];
@@ -176,7 +176,7 @@ fn fragments_are_tested_where_the_path_is_narrower_than_the_bridge() {
 fn an_idle_link_notices_a_cut_within_eight_seconds_and_recovers() {
     for ((chosen, _), secs) in CHOICES
         .into_iter()
-        .flat_map(|of| (20..30).map(move |secs| (of, secs)))
+        .flat_map(|choice| (20..30).map(move |secs| (choice, secs)))
     {
         let mut pair = idle(chosen, secs);
         pair.blocked = Kind::ALL.to_vec();
@@ -217,7 +217,7 @@ fn small_probes_do_not_revive_a_fast_datapath_that_drops_large_ones() {
 fn a_starved_daemon_blames_no_path_until_it_keeps_time_again() {
     for ((chosen, _), common) in CHOICES
         .into_iter()
-        .flat_map(|of| [(of, &Capability::ALL[..]), (of, &RELEASED)])
+        .flat_map(|choice| [(choice, &Capability::ALL[..]), (choice, &RELEASED)])
     {
         let mut pair = unstarted(chosen, common);
         pair.traffic = vec![Signal::Busy];
