@@ -45,19 +45,20 @@ pub(crate) fn spawn(
 
 fn hear(shared: &Shared, mut bpf_events: BpfEvents, mut port: PacketIo) -> io::Result<()> {
     let us = shared.table.load().us();
-    let mut send = |what: FrameAction, frame: &[u8]| {
+    let mut send = |action: FrameAction, frame: &[u8]| {
         let envelope = Envelope {
             origin: us,
             destination: us,
         };
         let metadata = FrameMetadata {
-            action: what,
+            action,
             envelope,
             address: None,
         };
         let whole = 0..frame.len();
         port.inject_to_ebpf(&metadata, &VnetHeader::default(), frame, &[whole]);
     };
+
     let mut inquiries: Vec<ProxyArpCheck> = Vec::new();
     while !shared.is_stopped() {
         if inquiries.is_empty() {
@@ -84,9 +85,11 @@ fn hear(shared: &Shared, mut bpf_events: BpfEvents, mut port: PacketIo) -> io::R
                 shared.events.send(FastdpEvent::Busy.on(link));
             }
         }
+
         let now = clock::now();
-        inquiries.retain_mut(|one| {
-            now < one.due || one.advance(bpf_events.mac_claimed_since(&one.reply), now, &mut send)
+        inquiries.retain_mut(|inquiry| {
+            now < inquiry.due
+                || inquiry.advance(bpf_events.mac_claimed_since(&inquiry.reply), now, &mut send)
         });
         let room = INQUIRIES_MAX - inquiries.len();
         inquiries.extend(

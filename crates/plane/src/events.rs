@@ -112,10 +112,10 @@ impl Sender {
     }
 
     /// Reports that the data plane has stopped. The first reason given is kept.
-    pub(crate) fn report_stop(&self, why: StopReason) {
+    pub(crate) fn report_stop(&self, reason: StopReason) {
         let mut state = lock(&self.0);
         if state.ended.is_none() {
-            state.ended = Some(why);
+            state.ended = Some(reason);
             wake_reader(state);
         }
     }
@@ -152,16 +152,19 @@ impl State {
         if let Some(event) = self.waiting.pop_front() {
             return Ok(Some(PlaneEvent::Tunnel(event)));
         }
+
         if !self.learned.is_empty() {
             let learned = std::mem::take(&mut self.learned).into_iter();
             let sightings = learned.map(|(peer, mac)| MacSighting { mac, peer });
             return Ok(Some(PlaneEvent::Learned(sightings.collect())));
         }
+
         if !self.destinations.is_empty() {
             return Ok(Some(PlaneEvent::SentTo(Vec::from_iter(std::mem::take(
                 &mut self.destinations,
             )))));
         }
+
         match &self.ended {
             Some(ended) => Err(ended.clone()),
             None => Ok(None),

@@ -88,6 +88,7 @@ impl FrameMetadata {
     fn parse(bytes: &[u8; METADATA_BYTES]) -> Option<Self> {
         let word = |at: usize| u32::from_ne_bytes(std::array::from_fn(|n| bytes[at + n]));
         let name = |at: usize| PeerName::from_bytes(std::array::from_fn(|n| bytes[at + n]));
+
         let action = match u16::from_ne_bytes([bytes[2], bytes[3]]) {
             1 => FrameAction::Frame,
             2 => FrameAction::Flood,
@@ -101,6 +102,7 @@ impl FrameMetadata {
             let octets: [u8; 16] = std::array::from_fn(|n| bytes[20 + n]);
             IpAddr::V6(Ipv6Addr::from(octets))
         };
+
         Some(Self {
             action,
             envelope: Envelope {
@@ -124,9 +126,11 @@ impl FrameMetadata {
         bytes[4..6].copy_from_slice(&(self.action as u16).to_ne_bytes());
         bytes[6..12].copy_from_slice(&self.envelope.origin.to_bytes());
         bytes[12..18].copy_from_slice(&self.envelope.destination.to_bytes());
+
         let Some(address) = self.address else {
             return bytes;
         };
+
         let mut how = MUST_NOT_BE_FRAGMENTED;
         if !address.has_checksums {
             how |= HAS_NO_CHECKSUM;
@@ -134,6 +138,7 @@ impl FrameMetadata {
         if address.remote.is_ipv6() {
             how |= IS_IPV6;
         }
+
         bytes[22..38].copy_from_slice(&key(address.remote));
         if let Some(local) = address.local {
             bytes[38..].copy_from_slice(&key(local));

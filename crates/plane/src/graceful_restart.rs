@@ -94,6 +94,7 @@ impl GracefulRestart {
     ) -> ForwardingTables {
         let before = std::mem::replace(&mut self.current, tables);
         self.refused = refused;
+
         for (ip, peer) in &before.neighbours {
             if !self.current.neighbours.contains_key(ip) {
                 self.gone.insert(*ip, (*peer, self.end_of_grace(now)));
@@ -107,6 +108,7 @@ impl GracefulRestart {
                 self.ids.insert(*id, (*peer, self.end_of_grace(now)));
             }
         }
+
         self.keep_withdrawn_routes(&before, now);
         self.refresh(now)
     }
@@ -121,7 +123,8 @@ impl GracefulRestart {
             else {
                 continue;
             };
-            let (is_direct, is_gone) = (peer == *destination, self.gone.contains_key(&ip));
+            let is_direct = peer == *destination;
+            let is_gone = self.gone.contains_key(&ip);
             let route = StaleRoute {
                 way: *way,
                 next_hop: (ip, peer),
@@ -151,11 +154,13 @@ impl GracefulRestart {
     /// Expires stale entries, and returns what the BPF maps must now contain.
     pub(crate) fn refresh(&mut self, now: Instant) -> ForwardingTables {
         self.expire(now);
+
         let mut tables = self.current.clone();
         let ids = self.ids.iter().map(|(id, (peer, _))| (*id, *peer));
         tables.short_ids.extend(ids);
         let gone = self.gone.iter().map(|(ip, (peer, _))| (*ip, *peer));
         tables.neighbours.extend(gone);
+
         let mut copies = Vec::new();
         for (destination, route) in &mut self.routes {
             let is_back = self.current.neighbours.contains_key(&route.next_hop.0);
@@ -178,6 +183,7 @@ impl GracefulRestart {
                 copies.push(route.way);
             }
         }
+
         // A neighbour that is gone gets only our own floods. It may get those of others from another peer.
         if !copies.is_empty() {
             let nobody = || (Vec::new(), FloodRemainder::Nothing);
@@ -209,14 +215,13 @@ impl GracefulRestart {
 
     /// Drops the stale entries that have expired, are current again, or must not be used.
     fn expire(&mut self, now: Instant) {
-        let (mut gone, mut routes) = (
-            std::mem::take(&mut self.gone),
-            std::mem::take(&mut self.routes),
-        );
+        let mut gone = std::mem::take(&mut self.gone);
+        let mut routes = std::mem::take(&mut self.routes);
         let current = &self.current;
         gone.retain(|ip, (peer, until)| {
             *until > now && !current.neighbours.contains_key(ip) && !self.is_refused(*ip, *peer)
         });
+
         routes.retain(|destination, route| {
             let (ip, peer) = route.next_hop;
             let neighbour = current
@@ -228,7 +233,9 @@ impl GracefulRestart {
             let is_current = next_hop_of(current, destination) == Some(ip);
             route.until > now && is_usable && is_allowed && !is_current
         });
-        (self.gone, self.routes) = (gone, routes);
+        self.gone = gone;
+        self.routes = routes;
+
         self.keyed.retain(|ip, (peer, until)| {
             *until > now && !self.departing.contains(peer) && !current.neighbours.contains_key(ip)
         });

@@ -65,6 +65,7 @@ impl IpsecAssociations {
             .filter_map(|neighbour| old.remove_entry(&neighbour.link));
         self.tried = staying.collect();
         drop(old);
+
         let before = self.tried.len();
         for neighbour in table.neighbours.values() {
             let Neighbour {
@@ -147,6 +148,7 @@ fn with_associations<T>(
     else {
         return None;
     };
+
     let ours = EspKey::derive(session, us.to_bytes(), &esp.ours.nonce);
     let theirs = EspKey::derive(session, peer.to_bytes(), &esp.theirs.nonce);
     let inward = Association {

@@ -57,7 +57,7 @@ pub(crate) struct KernelDatapath {
 
 /// Records that the kernel rejected part of the last tables.
 struct Refusal {
-    why: String,
+    reason: String,
     retry_at: Instant,
 }
 
@@ -195,11 +195,13 @@ impl KernelDatapath {
         if done.is_ok() && state.ipsec.update(&table, events) {
             done = state.follow(&table);
         }
+
         let refusal = done.err().map(|error| Refusal {
-            why: format!("the kernel rejected an update ({error}); retrying every second"),
+            reason: format!("the kernel rejected an update ({error}); retrying every second"),
             retry_at: clock::now() + RETRY,
         });
         self.refusal.store(refusal.map(Arc::new));
+
         if self.is_suspended() {
             let neighbours = table.neighbours.values();
             for neighbour in neighbours.filter(|n| n.tunnels.fastdp().is_some()) {
@@ -224,6 +226,7 @@ impl KernelDatapath {
         let params = neighbour.tunnels.fastdp()?;
         state.uids.insert(neighbour.remote, probe.connection_uid);
         let metadata = label(table.us, neighbour)?;
+
         let FastdpProbe {
             connection_uid,
             message,
@@ -236,6 +239,7 @@ impl KernelDatapath {
                 heartbeat_frame(connection_uid, mtu_bytes),
             ));
         }
+
         let offload = VnetHeader {
             flags: NEEDS_CHECKSUM,
             checksum_start: WRAPPED_UDP_AT,
@@ -274,6 +278,7 @@ impl KernelDatapath {
             lock(&self.farewells).insert(metadata.envelope.origin, uid);
             return None;
         }
+
         let table = self.table.load();
         if let Some((link, params)) = by_wireguard(&table, metadata) {
             let FrameKind::Special(kind) = WireguardFraming::classify(frame) else {
@@ -283,6 +288,7 @@ impl KernelDatapath {
             let event = TunnelEventKind::Wireguard(SleeveEvent::Special { from, kind });
             return (!self.is_suspended()).then(|| event.on(link));
         }
+
         if self.is_suspended() {
             return None;
         }
@@ -292,6 +298,7 @@ impl KernelDatapath {
         let neighbour = table.neighbours.get(&metadata.envelope.origin)?;
         let ip = metadata.address?.remote;
         let from = SocketAddr::new(ip, 0);
+
         let heard = match ReceivedMessage::parse(special) {
             Some(received) => FastdpEvent::Message { from, received },
             None => FastdpEvent::Heard {
@@ -299,6 +306,7 @@ impl KernelDatapath {
                 connection_uid: parse_heartbeat(special)?,
             },
         };
+
         if is_right {
             lock(&self.garbled).remove(&neighbour.link);
         } else if neighbour.tunnels.fastdp()?.remote_address.ip() == ip
@@ -311,11 +319,16 @@ impl KernelDatapath {
 
     /// Returns the problems that keep neighbours off the fast datapath, one line each, for the operator.
     pub(crate) fn problems(&self) -> Vec<String> {
-        let (table, links) = (self.table.load(), lock(&self.garbled).clone());
+        let table = self.table.load();
+        let links = lock(&self.garbled).clone();
         let neighbours = links.into_iter().filter_map(|link| table.neighbour(link));
         let own = lock(&self.state).fastdp.health_problem();
         own.into_iter()
-            .chain(self.refusal.load_full().map(|refusal| refusal.why.clone()))
+            .chain(
+                self.refusal
+                    .load_full()
+                    .map(|refusal| refusal.reason.clone()),
+            )
             .chain(neighbours.map(|neighbour| garbling(neighbour)))
             .collect()
     }
@@ -415,6 +428,7 @@ impl State {
         for (address, peer) in &said.neighbours {
             self.addresses.entry(*peer).or_default().push(*address);
         }
+
         let others = self
             .table
             .neighbours
@@ -439,12 +453,17 @@ impl State {
         let refused = ending
             .chain(others)
             .map(|other| (other.remote, address(other).map(|at| at.ip())));
+
         let told = self
             .graceful_restart
             .update(said, refused.collect(), clock::now());
+
         let inside = self.table.neighbours.values();
-        self.uids
-            .extend(inside.filter_map(|of| Some((of.remote, of.tunnels.wireguard()?.uid))));
+        self.uids.extend(
+            inside.filter_map(|neighbour| {
+                Some((neighbour.remote, neighbour.tunnels.wireguard()?.uid))
+            }),
+        );
         self.uids
             .retain(|peer, _| told.next_hops.contains_key(peer));
         self.fastdp.write_tables(told)

@@ -37,11 +37,13 @@ use crate::wireguard::Wireguard;
 /// The minimum interval between a tunnel's too-big reports, each of which costs several system calls. The control plane
 /// needs only one, and its next probe causes another.
 const TOO_BIG_PAUSE: Duration = Duration::from_millis(20);
-/// Tunnels whose last too-big report is remembered.
+/// The number of tunnels whose last too-big report is remembered.
 const TOO_BIG_TUNNELS_MAX: usize = 64;
-/// Least bytes behind the header of a frame that the eBPF programs take: those of Ethernet.
+/// The number of slots in the hash table of recently reported destinations.
+const REPORTED_SLOTS: usize = 1024;
+/// The minimum payload of a frame that the eBPF programs accept, which is Ethernet's minimum.
 const PAYLOAD_MIN_BYTES: usize = 46;
-/// Complaints of one kind are at least this far apart in the log.
+/// The minimum interval between log messages of one kind.
 const LOG_PAUSE: Duration = Duration::from_secs(5);
 
 /// The handles through which one thread, or the control plane for its probes, writes to the TAP and the sockets.
@@ -85,7 +87,7 @@ impl PacketIo {
             has_ebpf,
             events,
             too_big,
-            reported: vec![None; 1024],
+            reported: vec![None; REPORTED_SLOTS],
             complained: None,
             failed: None,
         }
@@ -124,11 +126,13 @@ impl PacketIo {
         let Tunnel::Wireguard(WireguardTunnel { encryptor, .. }) = tunnel else {
             return Some((Arc::clone(&self.sockets), *path));
         };
-        let (wireguard, mut path) = (self.wireguard.as_ref()?, *path);
+        let wireguard = self.wireguard.as_ref()?;
+        let mut path = *path;
         if let (Encryptor::Userspace(lane), Some(engine)) = (encryptor, wireguard.userspace()) {
-            let (now, tell) = (wg::clock::uptime(), &mut |event| engine.queue_event(event));
-            path.to = lane.send_path(now, tell)?.endpoint.address;
-            lane.record_sent(bytes, bytes > 0, now, tell);
+            let now = wg::clock::uptime();
+            let queue_event = &mut |event| engine.queue_event(event);
+            path.to = lane.send_path(now, queue_event)?.endpoint.address;
+            lane.record_sent(bytes, bytes > 0, now, queue_event);
         }
         Some((Arc::clone(&wireguard.sockets), path))
     }
@@ -143,8 +147,8 @@ impl PacketIo {
         size: usize,
     ) {
         let count = bytes.len().div_ceil(size.max(1)) as u64;
-        let of = (path.link, tunnel.kind());
-        if of.1 == Kind::Tcp {
+        let tunnel_id = (path.link, tunnel.kind());
+        if tunnel_id.1 == Kind::Tcp {
             let flow = match path.marks.queue {
                 Queue::Flow(hash) => hash,
                 Queue::Default | Queue::Lane(_) => 0,
@@ -152,15 +156,17 @@ impl PacketIo {
             let sent = self.streams.send((path.link, flow), bytes, size);
             return sent.unwrap_or_else(|reason| self.counters.count_drops(reason, count));
         }
+
         let Some((sockets, path)) = &self.resolve_egress(tunnel, path, bytes.len()) else {
             return self
                 .counters
                 .count_drops(DropReason::AwaitingContact, count);
         };
-        let Some(pair) = sockets.for_family_of(path.to) else {
+        let Some(group) = sockets.for_family_of(path.to) else {
             return self.counters.count_drops(DropReason::SendFailed, count);
         };
-        // Datagrams to be fragmented below us cannot be batched.
+
+        // Datagrams that the kernel has to fragment cannot be batched.
         let fits = is_df || size <= path.max_payload_bytes;
         let fragmentation = match (is_df, path.exceeds_kernel_mtu) {
             (_, false) if fits && !path.allows_gso => Fragmentation::DontFragmentNoGro,
@@ -170,25 +176,27 @@ impl PacketIo {
         };
         let is_refusable = fragmentation != Fragmentation::Allowed;
         let is_batch = bytes.len() > size && fits && path.allows_gso;
+
         if is_batch || bytes.len() <= size {
-            match pair.send_with(fields(path), fragmentation, peer(path), bytes, size) {
+            match group.send_with(fields(path), fragmentation, peer(path), bytes, size) {
                 Ok(()) => return self.counters.count_sent(count, bytes.len()),
                 Err(error) if is_refusable && is_too_big(&error) => {
-                    if self.report_too_big(of, path, pair, size, count) {
+                    if self.report_too_big(tunnel_id, path, group, size, count) {
                         return;
                     }
                 }
                 Err(error) if is_batch && is_batch_refused(&error) => {
                     if is_batching_unavailable(&error) {
-                        self.report_for(of, SleeveEvent::BatchRefused);
+                        self.report_for(tunnel_id, SleeveEvent::BatchRefused);
                     }
                 }
                 Err(error) => return self.send_failed(&error, count),
             }
         }
-        // One by one: what is not a matter of batching fails again.
+
+        // Send the datagrams one by one. An error that batching did not cause will occur again.
         for datagram in bytes.chunks(size) {
-            match pair.send_with(
+            match group.send_with(
                 fields(path),
                 fragmentation,
                 peer(path),
@@ -207,36 +215,40 @@ impl PacketIo {
         let Some((sockets, path)) = &self.resolve_egress(tunnel, path, datagram.len()) else {
             return self.counters.count_drop(DropReason::AwaitingContact);
         };
-        let Some(pair) = sockets.for_family_of(path.to) else {
+        let Some(group) = sockets.for_family_of(path.to) else {
             return self.counters.count_drop(DropReason::SendFailed);
         };
-        let how = Fragmentation::DontFragmentIgnorePmtu;
-        match pair.send(how, peer(path), datagram, datagram.len()) {
+        let fragmentation = Fragmentation::DontFragmentIgnorePmtu;
+        match group.send(fragmentation, peer(path), datagram, datagram.len()) {
             Ok(()) => self.counters.count_sent(1, datagram.len()),
             Err(error) if is_too_big(&error) => {}
             Err(error) => self.send_failed(&error, 1),
         }
     }
 
-    /// Finds the path MTU and reports it for so many datagrams that are lost; false if datagrams of
-    /// this size should have fitted.
+    /// Looks up the path MTU, reports it, and counts `count` datagrams as dropped. Returns false if datagrams of this
+    /// size should have fitted.
     fn report_too_big(
         &mut self,
-        of: (LinkId, Kind),
+        tunnel_id: (LinkId, Kind),
         path: &UdpPath,
-        pair: &UdpSocketGroup,
+        group: &UdpSocketGroup,
         size: usize,
         count: u64,
     ) -> bool {
         let now = clock::now();
-        let known = self.too_big.iter().position(|(known, _)| *known == of);
+        let known = self
+            .too_big
+            .iter()
+            .position(|(known, _)| *known == tunnel_id);
         if let Some(index) = known
             && now - self.too_big[index].1 < TOO_BIG_PAUSE
         {
             self.counters.count_drops(DropReason::SendTooBig, count);
             return true;
         }
-        let path_mtu_bytes = match pair.path_mtu(peer(path)) {
+
+        let path_mtu_bytes = match group.path_mtu(peer(path)) {
             Ok(bytes) => bytes,
             Err(error) => {
                 self.send_failed(&error, count);
@@ -247,17 +259,19 @@ impl PacketIo {
         if size + headers <= path_mtu_bytes {
             return false;
         }
+
         match known {
             Some(index) => self.too_big[index].1 = now,
             None => {
                 self.too_big.retain(|(_, at)| now - *at < TOO_BIG_PAUSE);
                 if self.too_big.len() < TOO_BIG_TUNNELS_MAX {
-                    self.too_big.push((of, now));
+                    self.too_big.push((tunnel_id, now));
                 }
             }
         }
+
         self.counters.count_drops(DropReason::SendTooBig, count);
-        self.report_for(of, SleeveEvent::TooBig { path_mtu_bytes });
+        self.report_for(tunnel_id, SleeveEvent::TooBig { path_mtu_bytes });
         true
     }
 
@@ -278,6 +292,7 @@ impl PacketIo {
         let Some((frame_type, rest)) = after.split_first_chunk::<2>() else {
             return self.counters.count_drop(DropReason::MalformedFrame);
         };
+
         let header = frame_metadata::with_metadata(header).to_bytes();
         let head = metadata.write(*frame_type);
         let padding = [0; PAYLOAD_MIN_BYTES];
@@ -287,14 +302,16 @@ impl PacketIo {
         } else {
             &[]
         };
+
         let start = [&header[..], addresses, &head, rest].map(IoSlice::new);
         let mut slices = [start[0]; PARTS_MAX + 5];
         slices[..4].copy_from_slice(&start);
-        for (room, part) in slices[4..].iter_mut().zip(others) {
-            *room = IoSlice::new(&arena[part.clone()]);
+        for (slot, part) in slices[4..].iter_mut().zip(others) {
+            *slot = IoSlice::new(&arena[part.clone()]);
         }
         let count = 4 + others.len().min(PARTS_MAX);
         slices[count] = IoSlice::new(padding);
+
         let written = self.tap.write(&slices[..=count]);
         self.injected(written);
     }
@@ -349,6 +366,7 @@ impl PacketSink<Framings> for PacketIo {
             };
             return self.inject_to_ebpf(&metadata, header, arena, parts);
         }
+
         let header = header.to_bytes();
         let header = IoSlice::new(&header);
         let slice = |part: &Range<usize>| IoSlice::new(&arena[part.clone()]);
@@ -356,8 +374,8 @@ impl PacketSink<Framings> for PacketIo {
             self.tap.write(&[header, slice(part)])
         } else {
             let mut slices = [header; PARTS_MAX + 1];
-            for (room, part) in slices[1..].iter_mut().zip(parts) {
-                *room = slice(part);
+            for (slot, part) in slices[1..].iter_mut().zip(parts) {
+                *slot = slice(part);
             }
             self.tap.write(&slices[..=parts.len().min(PARTS_MAX)])
         };
@@ -379,7 +397,7 @@ impl PacketSink<Framings> for PacketIo {
     }
 
     fn exhausted(&mut self, link: LinkId, tunnel: &Tunnel) {
-        // WireGuard makes its next session by itself.
+        // WireGuard starts its next session by itself.
         if tunnel.kind() != Kind::Wireguard {
             self.report(SleeveEvent::CounterExhausted.on(link));
         }
@@ -395,10 +413,8 @@ impl PacketSink<Framings> for PacketIo {
 
     fn sent_to(&mut self, peer: PeerName) {
         const INTERVAL: Duration = Duration::from_secs(1);
-        let (slot, now) = (
-            wire::digest::mix(peer.to_u64()) as usize % self.reported.len(),
-            clock::now(),
-        );
+        let slot = wire::digest::mix(peer.to_u64()) as usize % self.reported.len();
+        let now = clock::now();
         if self.reported[slot].is_none_or(|(last, at)| last != peer || at + INTERVAL <= now) {
             self.reported[slot] = Some((peer, now));
             self.events.report_sent_to(peer);
@@ -416,7 +432,7 @@ impl PacketSink<Framings> for PacketIo {
     }
 }
 
-/// Returns the peer of a tunnel, and where it expects us.
+/// Returns the remote address of a tunnel, and the local address that the peer expects datagrams from.
 const fn peer(path: &UdpPath) -> UdpPeer {
     UdpPeer {
         address: path.to,

@@ -62,7 +62,7 @@ pub use devices::remove_leftovers;
 use devices::{adopt_wireguard, open, silence_ipv6, start_wireguard};
 pub use handover::Successor;
 
-/// Events that may wait for the control plane; more are dropped and counted.
+/// The number of events that may wait for the control plane. Further events are dropped and counted.
 const EVENTS_MAX: usize = 1024;
 /// The interval between checks for stale entries that have expired in the BPF maps.
 const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
@@ -192,11 +192,12 @@ impl Plane {
     /// Creates the TAP in the calling thread's network namespace, binds the sockets and starts the
     /// threads. Frames come once its [ports](Self::ports) are plugged in.
     pub fn start(config: Config) -> Result<(Self, Events), StartError> {
-        // If nobody can tell, making the TAP says why.
+        // If the name cannot be determined, creating the TAP reports the reason.
         let port_name = tap_name().unwrap_or(TAP_NAME);
         if let Some(notice) = name_notice(port_name) {
             tracing::warn!("{notice}");
         }
+
         let adopted = adopt_wireguard(&config)?;
         let (taps, behind) = open(
             port_name,
@@ -206,9 +207,11 @@ impl Plane {
         let mut troubles = Vec::from_iter(behind.as_ref().err().cloned());
         let kernel = behind.ok().flatten();
         silence_ipv6(port_name);
+
         let sockets = Sockets::bind(config.listen, config.port, taps.len())?;
-        let there = (kernel.as_ref().map(|(kernel, _)| kernel), adopted);
-        let wireguard = start_wireguard(&config, there, taps.len(), &mut troubles);
+        let existing = (kernel.as_ref().map(|(kernel, _)| kernel), adopted);
+        let wireguard = start_wireguard(&config, existing, taps.len(), &mut troubles);
+
         let parts = Parts {
             port_name,
             taps,
@@ -229,12 +232,14 @@ impl Plane {
         let taps = Vec::from_iter(parts.taps.into_iter().map(Arc::new));
         let sockets = Arc::new(parts.sockets);
         let (sender, events) = events::queue(EVENTS_MAX);
+
         let table = ForwardingTable {
             us: config.name,
             ..ForwardingTable::default()
         };
         let marks = mark_settings(&config)?;
         let mut compiler = TableCompiler::new().with_marks(marks);
+
         let shared = Arc::new(Shared {
             table: ArcSwap::from_pointee(compiler.compile(&table)),
             kernel,
@@ -249,6 +254,7 @@ impl Plane {
             marks,
             events: sender.clone(),
         });
+
         let streams = Arc::new(Streams::new(sender.clone())?);
         let port = |tap: &Arc<Tap>| {
             let (counters, has_ebpf) = (Arc::<Counters>::default(), shared.kernel.is_some());
@@ -257,21 +263,23 @@ impl Plane {
             let port = PacketIo::new(tap, exits, events, counters.clone(), has_ebpf);
             (port, counters)
         };
+
         let (probe_port, probe_counters) = port(&taps[0]);
         let ends = taps.iter().flat_map(|tap| [port(tap), port(tap)]);
         let (ports, mut thread_counters): (Vec<_>, Vec<_>) = ends.unzip();
         thread_counters.push(Arc::clone(&streams.counters));
-        let mut another = || {
+        let mut extra_port = || {
             let (port, counters) = port(&taps[0]);
             thread_counters.push(counters);
             port
         };
         let work = Work {
             ports,
-            of_streams: another(),
-            news: bpf_events.map(|bpf_events| (bpf_events, another())),
+            of_streams: extra_port(),
+            news: bpf_events.map(|bpf_events| (bpf_events, extra_port())),
             inbox: inbox.flatten(),
         };
+
         let plane = Self {
             port_name: parts.port_name,
             hairpin: HairpinWatch::new(parts.port_name),
@@ -292,7 +300,7 @@ impl Plane {
         Ok((plane, events, work))
     }
 
-    /// Starts the threads; that of handshakes is the last.
+    /// Starts the threads. The handshake thread is the last in the list.
     fn run(&self, work: Work) -> io::Result<()> {
         let Work {
             ports,
@@ -308,7 +316,9 @@ impl Plane {
             );
         }
         self.steer(has_lanes)?;
-        let (mut threads, next_waker) = (lock(&self.threads), ports.len());
+
+        let mut threads = lock(&self.threads);
+        let next_waker = ports.len();
         *threads = threads::spawn_all(&self.shared, ports)?;
         threads.push(threads::spawn_streams(
             &self.shared,
@@ -354,29 +364,29 @@ impl Plane {
             return;
         }
         self.hairpin.check();
-        if let Some(Err(why)) = self.shared.kernel.as_ref().map(KernelDatapath::reconcile) {
-            self.shared.stop(why);
+        if let Some(Err(reason)) = self.shared.kernel.as_ref().map(KernelDatapath::reconcile) {
+            self.shared.stop(reason);
         }
-        if let Some(Err(why)) = self.shared.wireguard.as_deref().map(Wireguard::reconcile) {
-            self.shared.stop(why);
+        if let Some(Err(reason)) = self.shared.wireguard.as_deref().map(Wireguard::reconcile) {
+            self.shared.stop(reason);
         }
     }
 
     /// Returns why the fast datapath or WireGuard is wanted but unavailable, in lines for the operator.
     pub fn problems(&self) -> Vec<String> {
-        let of_neighbours = self.shared.kernel.iter().flat_map(KernelDatapath::problems);
-        let missed = self
+        let kernel_problems = self.shared.kernel.iter().flat_map(KernelDatapath::problems);
+        let ipsec_problem = self
             .no_ipsec
             .iter()
             .filter(|_| self.has_secretbox.load(Ordering::Relaxed));
-        let missed = missed.map(|why| {
+        let ipsec_problem = ipsec_problem.map(|why| {
             format!("IPsec is not available, so traffic to Weave Net peers uses sleeve: {why}")
         });
         self.troubles
             .iter()
             .cloned()
-            .chain(missed)
-            .chain(of_neighbours)
+            .chain(ipsec_problem)
+            .chain(kernel_problems)
             .collect()
     }
 
@@ -400,21 +410,27 @@ impl Plane {
 
     fn program_threads(&self, table: &Arc<ForwardingTable>) {
         let mut compiler = lock(&self.compiler);
-        let plan = match &self.shared.wireguard {
+        let compiled = match &self.shared.wireguard {
             Some(wireguard) => {
                 wireguard.program(table, |encryptor| compiler.compile_with(table, encryptor))
             }
             None => compiler.compile(table),
         };
         drop(compiler);
-        self.streams.retain(|link| plan.link(link).is_some());
-        self.shared.table.store(Arc::new(plan));
-        let mut lanes = table
+
+        self.streams.retain(|link| compiled.link(link).is_some());
+        self.shared.table.store(Arc::new(compiled));
+
+        let mut tunnels = table
             .neighbours
             .values()
             .filter_map(|neighbour| neighbour.active_tunnel());
-        let has_secretbox =
-            lanes.any(|lane| matches!(lane.protection(), Protection::Sealed(_, Cipher::Secretbox)));
+        let has_secretbox = tunnels.any(|tunnel| {
+            matches!(
+                tunnel.protection(),
+                Protection::Sealed(_, Cipher::Secretbox)
+            )
+        });
         self.has_secretbox.store(has_secretbox, Ordering::Relaxed);
     }
 
@@ -423,6 +439,7 @@ impl Plane {
         if kernel.next_deadline().is_none() || self.is_renewing.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let (shared, is_renewing) = (Arc::downgrade(&self.shared), Arc::clone(&self.is_renewing));
         let renew = move || {
             while let Some(shared) = shared.upgrade() {
@@ -446,6 +463,7 @@ impl Plane {
                 std::thread::sleep(RENEWAL_PAUSE);
             }
         };
+
         let thread = std::thread::Builder::new().name("weft-renewal".to_owned());
         if let Err(error) = thread.spawn(renew) {
             tracing::warn!(%error, "cannot remove disconnected peers from the BPF maps");
@@ -466,11 +484,13 @@ impl Plane {
     pub fn probe(&self, probe: ProbeRequest) {
         let ProbeRequest { link, probe, route } = probe;
         match probe {
-            TunnelProbe::Sleeve(what) | TunnelProbe::Wireguard(what) | TunnelProbe::Tcp(what) => {
+            TunnelProbe::Sleeve(request)
+            | TunnelProbe::Wireguard(request)
+            | TunnelProbe::Tcp(request) => {
                 let table = self.shared.table.load();
-                lock(&self.probes).send(&table, (link, probe.kind()), what, route);
+                lock(&self.probes).send(&table, (link, probe.kind()), request, route);
             }
-            TunnelProbe::Fastdp(what) => self.probe_fastdp(link, what),
+            TunnelProbe::Fastdp(request) => self.probe_fastdp(link, request),
         }
     }
 
@@ -558,6 +578,7 @@ impl Plane {
                 *sums.entry(name).or_insert(0) += counters.dropped(reason);
             }
         }
+
         for (name, value) in self.shared.kernel.iter().flat_map(KernelDatapath::counters) {
             *sums.entry(name.to_owned()).or_insert(0) += value;
         }
@@ -567,34 +588,37 @@ impl Plane {
     /// Returns the counters of each link, summed over the threads and the eBPF programs.
     pub fn traffic(&self, now: Instant) -> Vec<LinkTraffic> {
         let now_millis = self.shared.millis(now);
-        let (table, kernel) = (self.shared.table.load_full(), self.shared.kernel.as_ref());
-        let counted = |hop: &Hop<Framings>| {
+        let table = self.shared.table.load_full();
+        let kernel = self.shared.kernel.as_ref();
+        let link_traffic = |hop: &Hop<Framings>| {
             let mut counters: BTreeMap<String, u64> = hop.counters.counters().collect();
-            let by_kernel = kernel.map(|kernel| kernel.link_counters(hop.remote));
-            let by_kernel = by_kernel.unwrap_or_default();
-            for (&name, count) in &by_kernel.counters {
+            let ebpf = kernel.map(|kernel| kernel.link_counters(hop.remote));
+            let ebpf = ebpf.unwrap_or_default();
+            for (&name, count) in &ebpf.counters {
                 *counters.entry(name.to_owned()).or_default() += count;
             }
+
             let heard = hop.counters.last_received_millis();
             let silence = heard.map(|then| Duration::from_millis(now_millis.saturating_sub(then)));
             LinkTraffic {
                 link: hop.link,
                 peer: hop.remote,
                 counters,
-                ebpf_counters: by_kernel.counters,
-                since_last_frame: silence.into_iter().chain(by_kernel.since_last_frame).min(),
+                ebpf_counters: ebpf.counters,
+                since_last_frame: silence.into_iter().chain(ebpf.since_last_frame).min(),
             }
         };
-        table.hops().map(counted).collect()
+        table.hops().map(link_traffic).collect()
     }
 
     /// Returns the counters of a link's frames, summed over the threads and the eBPF programs. The threads then report the
     /// link's next frame.
     pub fn frame_counts(&self, link: LinkId) -> Option<FrameCounts> {
         let table = self.shared.table.load();
-        let (hop, kernel) = (table.link(link)?, self.shared.kernel.as_ref());
+        let hop = table.link(link)?;
         hop.all().for_each(|tunnel| tunnel.activity.reset());
 
+        let kernel = self.shared.kernel.as_ref();
         let by_kernel = kernel.map(|kernel| kernel.link_counters(hop.remote).counters);
         let by_kernel = by_kernel.unwrap_or_default();
         let kernel_count = |name| by_kernel.get(name).copied().unwrap_or(0);
@@ -658,7 +682,7 @@ impl Plane {
     pub fn shutdown(&self) {
         self.shared.stop(StopReason::Stopped);
         for thread in lock(&self.threads).drain(..) {
-            // Panics are told where they happen.
+            // Panics are reported where they happen.
             let _ = thread.join();
         }
     }

@@ -111,6 +111,7 @@ impl Poller {
             Wait::UntilReady => None,
             Wait::Never => Some(&now),
         };
+
         let none = epoll::Event {
             flags: epoll::EventFlags::empty(),
             data: epoll::EventData::new_u64(WAKER),
@@ -121,6 +122,7 @@ impl Poller {
             Err(Errno::INTR) => return Ok(()),
             Err(error) => return Err(error),
         };
+
         for event in &events[..count] {
             let source = Source::of(event.data.u64());
             if let (Some(Source::Sweep), Some(timer)) = (source, &self.timer) {

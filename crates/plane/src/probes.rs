@@ -53,6 +53,7 @@ impl ProbeSender {
         else {
             return self.io.counters.count_drop(DropReason::AwaitingContact);
         };
+
         // The control plane may have missed the last report, and would then never read the counters.
         hop.activity.reset();
         let is_beyond = is_beyond(hop, probe);
@@ -63,6 +64,7 @@ impl ProbeSender {
             }
             return;
         }
+
         // Probes find the limits, so none of the known ones apply.
         let unlimited = UdpPath {
             max_payload_bytes: UDP_PAYLOAD_MAX_BYTES,
@@ -79,7 +81,9 @@ impl ProbeSender {
             origin: table.us(),
             destination: hop.remote,
         };
-        let (Self { batch, io: port }, tunnel) = (self, unpadded(&hop.tunnel));
+
+        let Self { batch, io: port } = self;
+        let tunnel = unpadded(&hop.tunnel);
         batch.begin(
             &table.framing,
             &tunnel,
@@ -93,6 +97,7 @@ impl ProbeSender {
             }
             batch.finish_datagram();
         }
+
         let is_sent = batch.flush(|path, is_df, bytes, datagram_bytes| {
             if is_beyond {
                 port.send_oversized(&tunnel, path, bytes);
@@ -117,6 +122,7 @@ impl ProbeSender {
         if probe.frame_bytes() <= MESSAGE_BYTES {
             return None;
         }
+
         let pair = self.io.sockets.for_family_of(address)?;
         let path_bytes = pair
             .path_mtu(UdpPeer {

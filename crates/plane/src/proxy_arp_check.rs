@@ -80,6 +80,7 @@ impl ProxyArpCheck {
             }
             Some(_) | None => {}
         }
+
         self.checks += 1;
         self.due = now + PAUSE;
         owner.is_none() && self.checks < CHECKS

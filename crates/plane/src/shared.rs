@@ -57,8 +57,8 @@ impl Shared {
     }
 
     /// Stops all threads. The first reason given is the one reported.
-    pub(crate) fn stop(&self, why: StopReason) {
-        self.events.report_stop(why);
+    pub(crate) fn stop(&self, reason: StopReason) {
+        self.events.report_stop(reason);
         self.stopped.store(true, Ordering::Release);
         self.wireguard.iter().for_each(|wireguard| wireguard.stop());
         for waker in &self.wakers {
@@ -77,7 +77,9 @@ impl Shared {
     /// Stops in-kernel forwarding and, only if that succeeds, removes the encryption state. Safe to repeat.
     pub(crate) fn end_forwarding(&self) {
         if self.kernel.as_ref().is_none_or(KernelDatapath::stop) {
-            self.wireguard.iter().for_each(|of| of.remove());
+            self.wireguard
+                .iter()
+                .for_each(|wireguard| wireguard.remove());
         }
     }
 

@@ -31,6 +31,8 @@ use outbox::{HEAD_BYTES, Outbox};
 const ARENA_BYTES: usize = 256 << 10;
 /// The epoll token of the waker. Connections are numbered from 1.
 const WAKER: u64 = 0;
+/// The capacity of the buffer for the events of one epoll call.
+const EVENTS_PER_WAIT: usize = 64;
 
 /// The TCP connection of one TCP tunnel.
 pub(crate) struct Stream {
@@ -48,7 +50,7 @@ pub(crate) struct Stream {
 /// The TCP connections of all TCP tunnels.
 pub(crate) struct Streams {
     by_link: ArcSwap<BTreeMap<LinkId, Arc<Stream>>>,
-    /// The last token. Its lock orders all changes, and the events that tell of them.
+    /// The last token that was assigned. Its lock orders all changes and the events that report them.
     changes: Mutex<u64>,
     epoll: OwnedFd,
     events: Sender,
@@ -81,6 +83,7 @@ impl Streams {
             outbox: Mutex::default(),
             unread: Mutex::default(),
         });
+
         let flags = epoll::EventFlags::IN | epoll::EventFlags::OUT | epoll::EventFlags::ET;
         epoll::add(
             &self.epoll,
@@ -88,6 +91,7 @@ impl Streams {
             epoll::EventData::new_u64(*token),
             flags,
         )?;
+
         let mut all = BTreeMap::clone(&self.by_link.load());
         all.insert(link, stream);
         self.by_link.store(Arc::new(all));
@@ -119,9 +123,10 @@ impl Streams {
         let [Ok([a, b]), Ok([c, d])] = lengths.map(|length| length.map(u16::to_be_bytes)) else {
             return Err(DropReason::TooBigDatagram);
         };
+
         let sent =
             lock(&stream.outbox).send(&stream.socket, flow, ([a, b, c, d], bytes), &self.counters);
-        // The reader sees the end too.
+        // The reading thread also sees that the connection has ended.
         sent.map_err(|_| DropReason::SendFailed)
     }
 
@@ -131,7 +136,7 @@ impl Streams {
         let mut all = BTreeMap::clone(&self.by_link.load());
         if all
             .remove(&stream.link)
-            .is_some_and(|it| it.token == stream.token)
+            .is_some_and(|removed| removed.token == stream.token)
         {
             tracing::info!(address = %stream.remote, %error, "TCP tunnel closed");
             self.by_link.store(Arc::new(all));
@@ -155,11 +160,12 @@ impl Streams {
             epoll::EventData::new_u64(WAKER),
             epoll::EventFlags::IN,
         )?;
-        let (mut arena, mut records) = (vec![0; ARENA_BYTES], Vec::new());
-        let (mut events, mut ready) = (
-            Vec::<epoll::Event>::with_capacity(64),
-            Vec::<Arc<Stream>>::new(),
-        );
+
+        let mut arena = vec![0; ARENA_BYTES];
+        let mut records = Vec::new();
+        let mut events = Vec::<epoll::Event>::with_capacity(EVENTS_PER_WAIT);
+        let mut ready = Vec::<Arc<Stream>>::new();
+
         while !is_stopped() {
             let timeout = (!ready.is_empty()).then(Timespec::default);
             match epoll::wait(
@@ -170,16 +176,18 @@ impl Streams {
                 Ok(_) | Err(Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
             }
+
             for token in events.drain(..).map(|event| event.data.u64()) {
                 // A connection is published just after it is registered.
                 let _changing = lock(&self.changes);
-                let is_meant = |stream: &&Arc<Stream>| stream.token == token;
-                if ready.iter().find(is_meant).is_none() {
-                    ready.extend(self.by_link.load().values().find(is_meant).cloned());
+                let has_token = |stream: &&Arc<Stream>| stream.token == token;
+                if ready.iter().find(has_token).is_none() {
+                    ready.extend(self.by_link.load().values().find(has_token).cloned());
                 }
             }
+
             ready.retain(|stream| {
-                // If it fails for good, so does the read.
+                // A permanent write error makes the read below fail too.
                 let _ = lock(&stream.outbox).write(&stream.socket, &self.counters);
                 let read = stream.read(&mut arena, &mut records);
                 match &read {
@@ -202,6 +210,7 @@ impl Stream {
         if read == 0 {
             return Err(ErrorKind::UnexpectedEof.into());
         }
+
         arena[..unread.len()].copy_from_slice(&unread);
         let filled = &arena[..unread.len() + read];
         let rest = split_records(filled, records)?;
@@ -216,8 +225,9 @@ fn split_records(bytes: &[u8], records: &mut Vec<(Range<usize>, usize)>) -> io::
     records.clear();
     let mut at = 0;
     while let Some(&[a, b, c, d]) = bytes[at..].first_chunk() {
-        let [length, each] = [[a, b], [c, d]].map(|field| usize::from(u16::from_be_bytes(field)));
-        if length == 0 || length > each * RUN_DATAGRAMS_MAX {
+        let [length, datagram_bytes] =
+            [[a, b], [c, d]].map(|field| usize::from(u16::from_be_bytes(field)));
+        if length == 0 || length > datagram_bytes * RUN_DATAGRAMS_MAX {
             return Err(io::Error::new(ErrorKind::InvalidData, "malformed record"));
         }
         let record = at + HEAD_BYTES..at + HEAD_BYTES + length;
@@ -225,7 +235,7 @@ fn split_records(bytes: &[u8], records: &mut Vec<(Range<usize>, usize)>) -> io::
             break;
         }
         at = record.end;
-        records.push((record, each));
+        records.push((record, datagram_bytes));
     }
     Ok(at)
 }

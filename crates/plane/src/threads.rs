@@ -31,7 +31,7 @@ use receive::Receive;
 
 /// How often the MAC table is swept.
 const SWEEP_EVERY: Duration = Duration::from_secs(60);
-/// How long a thread that stops goes on to pass on what it has read.
+/// How long a stopping thread keeps forwarding the packets that it has already read.
 const FINISH_MAX: Duration = Duration::from_millis(200);
 
 /// Starts the packet threads, given two [`PacketIo`] for each queue: one thread per direction, or one for both if the
@@ -40,15 +40,17 @@ pub(crate) fn spawn_all(
     shared: &Arc<Shared>,
     ports: Vec<PacketIo>,
 ) -> io::Result<Vec<JoinHandle<()>>> {
-    let is_alone = std::thread::available_parallelism().map_or(1, usize::from) == 1;
+    let has_one_core = std::thread::available_parallelism().map_or(1, usize::from) == 1;
     let mut threads = Vec::with_capacity(ports.len());
     let mut ports = ports.into_iter();
     for queue in 0.. {
-        let (Some(tx), Some(rx)) = (ports.next(), ports.next()) else {
+        let (Some(capture), Some(receive_port)) = (ports.next(), ports.next()) else {
             break;
         };
-        let (capture, receive, waker) = (tx, (rx, queue), 2 * queue);
-        let spawned = if is_alone {
+
+        let receive = (receive_port, queue);
+        let waker = 2 * queue;
+        let spawned = if has_one_core {
             let both = spawn("weft-data", shared, waker, Some(capture), Some(receive));
             both.map(|both| threads.push(both))
         } else {
@@ -64,7 +66,7 @@ pub(crate) fn spawn_all(
     Ok(threads)
 }
 
-/// Runs directions on a named thread. When it ends, so does the other, and with both the event queue.
+/// Runs one or both directions on a named thread. When it ends, the other threads stop and the event queue ends.
 fn spawn(
     name: &'static str,
     shared: &Arc<Shared>,
@@ -74,8 +76,8 @@ fn spawn(
 ) -> io::Result<JoinHandle<()>> {
     let shared = Arc::clone(shared);
     Builder::new().name(name.to_owned()).spawn(move || {
-        let why = run_catching_panics(name, || work(&shared, waker, capture, receive));
-        shared.stop(why);
+        let reason = run_catching_panics(name, || work(&shared, waker, capture, receive));
+        shared.stop(reason);
     })
 }
 
@@ -87,13 +89,17 @@ pub(crate) fn spawn_handshakes(
     const NAME: &str = "weft-handshakes";
     let own = Arc::clone(shared);
     let spawned = Builder::new().name(NAME.to_owned()).spawn(move || {
-        let work = || own.wireguard.iter().try_for_each(|of| of.run(&inbox));
+        let work = || {
+            own.wireguard
+                .iter()
+                .try_for_each(|wireguard| wireguard.run(&inbox))
+        };
         match run_catching_panics(NAME, work) {
             // It was asked to stop, and the other threads may still be needed for a moment.
             StopReason::Stopped => {}
-            why @ (StopReason::Failed { .. }
+            reason @ (StopReason::Failed { .. }
             | StopReason::Panicked { .. }
-            | StopReason::Removed(_)) => own.stop(why),
+            | StopReason::Removed(_)) => own.stop(reason),
         }
     });
     spawned.inspect_err(|_| shared.stop(StopReason::Stopped))
@@ -108,10 +114,14 @@ pub(crate) fn spawn_streams(
     const NAME: &str = "weft-tcp";
     let own = Arc::clone(shared);
     let spawned = Builder::new().name(NAME.to_owned()).spawn(move || {
-        let (counters, streams) = (Arc::clone(&port.counters), Arc::clone(&port.streams));
+        let counters = Arc::clone(&port.counters);
+        let streams = Arc::clone(&port.streams);
         let mut path =
             ReceivePath::new(port.tap.supports_udp_gso()).with_bridge_mtu(own.bridge_mtu_bytes);
-        let take = |stream: &Stream, arena: &mut [u8], records: &[(Range<usize>, usize)]| {
+
+        let handle_records = |stream: &Stream,
+                              arena: &mut [u8],
+                              records: &[(Range<usize>, usize)]| {
             let table = own.table.load();
             let ctx = ReceiveContext {
                 table: &table,
@@ -122,6 +132,7 @@ pub(crate) fn spawn_streams(
             };
             path.lanes().set_time(ctx.now_millis);
             let decoder = &mut SleeveDecoder::for_tcp_tunnel(&table, stream.remote, stream.link);
+
             for (range, size) in records {
                 counters
                     .datagrams_in
@@ -129,11 +140,13 @@ pub(crate) fn spawn_streams(
                 counters.bytes_in.fetch_add(range.len() as u64, Relaxed);
                 path.handle_datagrams(ctx, decoder, arena, range.clone(), *size, &mut port);
             }
+
             path.flush(ctx, arena, &mut port);
             path.lanes().record_sent(own.millis(clock::now()));
         };
+
         own.stop(run_catching_panics(NAME, || {
-            streams.serve(&own.wakers[waker], || own.is_stopped(), take)
+            streams.serve(&own.wakers[waker], || own.is_stopped(), handle_records)
         }));
     });
     spawned.inspect_err(|_| shared.stop(StopReason::Stopped))
@@ -144,7 +157,7 @@ pub(crate) fn run_catching_panics(
     thread: &'static str,
     work: impl FnOnce() -> io::Result<()>,
 ) -> StopReason {
-    // What a panic leaves half-done is dropped with the thread, or is behind a lock or an atomic.
+    // State that a panic leaves inconsistent is dropped with the thread, or is behind a lock or an atomic.
     match catch_unwind(AssertUnwindSafe(work)) {
         Ok(Ok(())) => StopReason::Stopped,
         Ok(Err(error)) => StopReason::Failed {
@@ -189,7 +202,7 @@ fn work(
         run_turns(shared, &poller, capture.as_mut(), receive.as_mut())?;
     }
 
-    // A handover keeps what waits in the kernel, but not what waits here.
+    // A handover preserves the packets in the kernel's queues, but not those in this thread's queues.
     let deadline = clock::now() + FINISH_MAX;
     if let Some(receive) = &mut receive {
         receive.finish(deadline);
@@ -253,7 +266,7 @@ fn run_turns(
     Ok(())
 }
 
-/// Lets old addresses expire.
+/// Removes expired addresses from the MAC table.
 fn sweep(shared: &Shared) {
     let Some(macs) = shared.macs() else {
         return;

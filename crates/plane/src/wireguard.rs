@@ -126,10 +126,12 @@ struct Parts(Backend, Sockets, Option<InputReceiver>);
 
 impl Parts {
     fn of_kernel(interface: kernel::Interface, inside: UdpSocketGroup) -> Self {
-        let (v4, v6) = (Some(inside), None);
         Self(
             Backend::Kernel(Box::new(interface)),
-            Sockets { v4, v6 },
+            Sockets {
+                v4: Some(inside),
+                v6: None,
+            },
             None,
         )
     }
@@ -171,6 +173,7 @@ impl Wireguard {
         if port < router_port {
             return Err(WireguardStartError::NoPort(router_port));
         }
+
         let private = with_stack_wiped(|| match &adopted {
             Some(AdoptedInterface(interface, ..)) => {
                 Ok(PrivateKey::from_bytes(interface.private_key()))
@@ -178,6 +181,7 @@ impl Wireguard {
             None => entropy().map(|bytes| PrivateKey::from_bytes(&bytes)),
         })?;
         let key = private.public();
+
         let create = || {
             let private_key = Box::new(private.expose_bytes());
             kernel::Interface::create(setup(config, router_port), private_key)
@@ -188,6 +192,7 @@ impl Wireguard {
             |why| (None, Some(format!("using userspace WireGuard: {why}"))),
             |made| (made, None),
         );
+
         let parts = match made {
             Some((interface, inside)) => Parts::of_kernel(interface, inside),
             None => Parts::of_engine(private, Sockets::bind(listen, port, queues)?)?,
@@ -208,7 +213,8 @@ impl Wireguard {
         key: PublicKey,
         parts: Parts,
     ) -> (Self, Option<InputReceiver>) {
-        let (Parts(backend, sockets, inbox), range) = (parts, config.range);
+        let Parts(backend, sockets, inbox) = parts;
+        let range = config.range;
         let state = State {
             peers: WireguardPeers::with_lingering(key, backend.left()),
             sealers: BTreeMap::new(),
@@ -218,6 +224,7 @@ impl Wireguard {
                 .clone()
                 .and_then(|path| backend.show(path, port)),
         };
+
         let is_kernel = inbox.is_none();
         let wireguard = Self {
             interface: WireguardInterface {
@@ -300,6 +307,7 @@ impl Wireguard {
         if self.is_stopped.load(Ordering::Acquire) {
             return Ok(());
         }
+
         let peers = interface
             .reconcile()
             .and_then(|is_there| is_there.then(|| interface.peers()).transpose());
@@ -328,7 +336,8 @@ impl Wireguard {
         let Backend::Kernel(interface) = &self.backend else {
             return;
         };
-        let (mut state, served) = (lock(&self.state), served());
+        let mut state = lock(&self.state);
+        let served = served();
         let changes = state
             .peers
             .expire_lingering(|ip| served.contains(&ip.into()));
@@ -342,6 +351,7 @@ impl Wireguard {
         let table = &state.table;
         let mut changes = state.peers.update(table);
         changes.removed.extend(foreign);
+
         match &self.backend {
             Backend::Engine(_) if changes.is_empty() => {}
             Backend::Engine(engine) => {
@@ -364,6 +374,7 @@ impl Wireguard {
                 }
             }
         }
+
         if changes.is_empty() {
             return;
         }
@@ -374,13 +385,14 @@ impl Wireguard {
             if let (Some(encryptor), Some(preshared)) =
                 (self.backend.sealer(&change.key), &change.preshared)
             {
-                // A peer that was made anew has another.
+                // A recreated peer has a new encryptor.
                 let known = state.sealers.remove(&change.link);
                 let mut ages = known.map(|(_, ages)| ages).unwrap_or_default();
                 ages.note(preshared.number, now.unix);
                 state.sealers.insert(change.link, (encryptor, ages));
             }
         }
+
         if let Some(engine) = self.userspace() {
             for key in changes.handshakes {
                 with_stack_wiped(|| engine.device().initiate_handshake(key, now));
@@ -391,34 +403,37 @@ impl Wireguard {
 
     /// Returns the session of each link that has a WireGuard peer.
     pub(crate) fn sessions(&self) -> BTreeMap<LinkId, WireguardSession> {
-        // Not under the lock that each snapshot needs.
-        let of_kernel: BTreeMap<_, _> = match &self.backend {
+        // Query the kernel without holding the lock that each snapshot needs.
+        let kernel_peers: BTreeMap<_, _> = match &self.backend {
             Backend::Kernel(interface) => interface
                 .peers()
                 .into_iter()
                 .flatten()
-                .map(|of| (of.key, of))
+                .map(|peer| (peer.key, peer))
                 .collect(),
             Backend::Engine(_) => BTreeMap::new(),
         };
-        // Nor is the engine waited for, which may be busy with handshakes.
+
+        // Do not hold that lock while waiting for userspace WireGuard either, which may be busy with handshakes.
         let keys: Vec<(LinkId, PublicKey)> = lock(&self.state).peers.iter().collect();
         let device = self.userspace().map(|engine| engine.device());
         let shaken =
             |(_, key): &(_, PublicKey)| Some((*key, device.as_ref()?.last_handshake(key)?));
-        let of_engine: BTreeMap<_, _> = keys.iter().filter_map(shaken).collect();
+        let userspace_handshakes: BTreeMap<_, _> = keys.iter().filter_map(shaken).collect();
         drop(device);
-        let (state, now) = (lock(&self.state), clock::now().unix);
+
+        let state = lock(&self.state);
+        let now = clock::now().unix;
         let session = |(link, key): (LinkId, PublicKey)| {
             let (encryptor, ages) = state.sealers.get(&link)?;
             let (endpoint, shaken) = match encryptor {
                 Encryptor::Userspace(lane) => (
                     lane.endpoint().map(|at| at.address),
-                    of_engine.get(&key).copied(),
+                    userspace_handshakes.get(&key).copied(),
                 ),
-                Encryptor::Kernel => of_kernel
+                Encryptor::Kernel => kernel_peers
                     .get(&key.0)
-                    .map(|of| (of.endpoint, of.last_handshake))?,
+                    .map(|peer| (peer.endpoint, peer.last_handshake))?,
             };
             let key = shaken.and_then(|shaken| ages.in_force_at(shaken));
             let session = WireguardSession {
@@ -447,6 +462,7 @@ impl EngineIo for &Wireguard {
             // The tunnel's state machine reports a lost path, and names the peer.
             Output::Notice(notice) => return tracing::debug!("{notice}"),
         };
+
         let local = self.locals.load().get(&address.ip()).copied();
         let to = UdpPeer { address, local };
         let send =
@@ -498,7 +514,10 @@ fn tell_kernel(interface: &kernel::Interface, changes: &PeerDiffs) -> Result<(),
     let changed = changes.changed.iter().map(|change| PeerUpdate {
         key: change.key.0,
         is_removed: false,
-        preshared: change.preshared.as_ref().map(|of| of.key.expose_bytes()),
+        preshared: change
+            .preshared
+            .as_ref()
+            .map(|preshared| preshared.key.expose_bytes()),
         endpoint: change.endpoint,
         allowed_ip: change.address,
     });
@@ -506,12 +525,12 @@ fn tell_kernel(interface: &kernel::Interface, changes: &PeerDiffs) -> Result<(),
 }
 
 fn locals(table: &ForwardingTable) -> HashMap<IpAddr, IpAddr> {
-    let lanes = table
+    let tunnels = table
         .neighbours
         .values()
-        .filter_map(|of| of.tunnels.wireguard());
-    let pairs =
-        lanes.filter_map(|lane| Some((lane.endpoint.ip(), lane.path.local_ip?.to_canonical())));
+        .filter_map(|neighbour| neighbour.tunnels.wireguard());
+    let pairs = tunnels
+        .filter_map(|tunnel| Some((tunnel.endpoint.ip(), tunnel.path.local_ip?.to_canonical())));
     pairs
         .filter(|(theirs, ours)| theirs.is_ipv4() == ours.is_ipv4())
         .collect()

@@ -54,6 +54,7 @@ pub(super) fn start_wireguard(
     wanted.prefers_kernel &= kernel.is_some();
     // Without programs it is gone by now.
     let adopted = adopted.filter(|_| kernel.is_some());
+
     let place = (config.listen, config.port);
     let (started, trouble) = match Wireguard::start(&wanted, place, queues, adopted) {
         Ok((mut wireguard, inbox)) => {
@@ -84,7 +85,7 @@ pub(super) fn open(
     };
     let behind = match open_behind_kernel(port, config, wanted, adopted) {
         Ok((taps, kernel)) => return Ok((taps, Ok(Some(kernel)))),
-        Err(why) if wanted.can_tunnel => Err(complain(&why)),
+        Err(error) if wanted.can_tunnel => Err(complain(&error)),
         Err(why) => {
             tracing::info!("bridge bypass is off: {why}");
             Ok(None)
@@ -113,12 +114,14 @@ fn open_behind_kernel(
     silence_ipv6(SLEEVE_TAP_NAME);
     let mtu_bytes = u32::try_from(config.bridge_mtu_bytes).unwrap_or(u32::MAX);
     prepare_tap(SLEEVE_TAP_NAME, mtu_bytes, wanted.gso_max_bytes).map_err(FastdpError::from)?;
+
     let setup = setup(port, config, wanted, adopted);
     // The name may have been another one.
     let names = [TAP_NAME, FALLBACK_TAP_NAME].into_iter();
     for other in names.filter(|name| *name != port) {
         remove_leftover(other).map_err(FastdpError::from)?;
     }
+
     let (kernel, bpf_events) = KernelDatapath::new(Fastdp::start(&setup)?, wanted.restart_grace);
     // No programs rely on the seals of a killed daemon any more.
     if adopted.is_some() {
@@ -149,7 +152,7 @@ pub(super) fn setup<'p>(
     }
 }
 
-/// Logs why the kernel does not forward, and returns the first line of that: its verifier says thousands.
+/// Logs why the fast datapath is unavailable. Returns only the first line, because the eBPF verifier prints thousands.
 fn complain(why: &StartError) -> String {
     tracing::warn!(%why, "the fast datapath is not available, so all traffic uses sleeve");
     let why = why.to_string();

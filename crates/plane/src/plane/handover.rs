@@ -46,7 +46,9 @@ impl Plane {
             .put(&self.troubles);
         self.taps.iter().for_each(|tap| tap.save_state(parcel));
         self.sockets.hand_over(parcel);
-        wireguard.into_iter().for_each(|of| of.hand_over(parcel));
+        wireguard
+            .into_iter()
+            .for_each(|wireguard| wireguard.hand_over(parcel));
         self.read_sockets()
             .for_each(|sockets| sockets.hand_over_lanes(parcel));
     }
@@ -68,12 +70,14 @@ impl Plane {
         if !keeps_lanes {
             self.leave_lanes();
         }
+
         let wireguard = self.shared.wireguard.as_deref();
         // The handshake thread has the lowest priority, so it is stopped first and frames do not wait for it.
-        if let Some(wireguard) = wireguard.filter(|of| of.userspace().is_some()) {
+        if let Some(wireguard) = wireguard.filter(|wireguard| wireguard.userspace().is_some()) {
             wireguard.stop();
             lock(&self.threads).pop().map(|thread| thread.join());
         }
+
         let macs = self
             .shared
             .macs
@@ -81,7 +85,9 @@ impl Plane {
             .unwrap_or_else(PoisonError::into_inner)
             .entries();
         self.shutdown();
-        let (mut out, compiler) = (Writer::default(), lock(&self.compiler));
+
+        let mut out = Writer::default();
+        let compiler = lock(&self.compiler);
         out.put(&compiler.sequence_states())
             .part(wireguard.and_then(Wireguard::hand_over_sessions).as_ref())
             .put(&Vec::from_iter(
@@ -139,9 +145,11 @@ impl Successor {
             .ok_or(StartError::Incompatible)?
             .with_marks(plane.shared.marks);
         plane.program_threads(table);
+
         if let (Some(Some(sessions)), Some(wireguard)) = (from.part(), &plane.shared.wireguard) {
             wireguard.resume_sessions(sessions);
         }
+
         let mut macs = plane
             .shared
             .macs
@@ -151,6 +159,7 @@ impl Successor {
             macs.learn(MacAddr(mac), peer, 0);
         }
         drop(macs);
+
         lock(&plane.compiler).resume_replay_states(&from.take::<Vec<_>>().unwrap_or_default());
         Ok(plane.run(self.work.take().ok_or(StartError::Incompatible)?)?)
     }
@@ -169,6 +178,7 @@ fn unpack(config: &Config, contents: &mut FdMessageReader<'_>) -> Option<(Parts,
     let ((is_usual, queues), (has_fastdp, has_wireguard)): ((bool, usize), _) =
         contents.record.take()?;
     let troubles = contents.record.take()?;
+
     let taps = (0..queues.max(1)).map(|_| Tap::from_handover(contents));
     let taps = taps.collect::<Option<_>>()?;
     let mut sockets = Sockets::resume(contents)?;
@@ -181,12 +191,14 @@ fn unpack(config: &Config, contents: &mut FdMessageReader<'_>) -> Option<(Parts,
     } else {
         None
     };
+
     sockets.resume_lanes(contents).ok()?;
     if let Some((wireguard, Some(_))) = &mut wireguard {
         Arc::get_mut(&mut wireguard.sockets)?
             .resume_lanes(contents)
             .ok()?;
     }
+
     let parts = Parts {
         port_name: if is_usual {
             TAP_NAME

@@ -43,15 +43,18 @@ impl Outbox {
         (head, body): ([u8; HEAD_BYTES], &[u8]),
         counters: &Counters,
     ) -> io::Result<()> {
-        let each = usize::from(u16::from_be_bytes([head[2], head[3]]));
-        let datagrams = body.len().div_ceil(each.max(1)) as u64;
+        let datagram_bytes = usize::from(u16::from_be_bytes([head[2], head[3]]));
+        let datagrams = body.len().div_ceil(datagram_bytes.max(1)) as u64;
+
         self.write(socket, counters)?;
         if self.unsent.is_empty() {
             counters.count_sent(datagrams, body.len());
             return write_or_keep(socket, [&head, body], &mut self.unsent);
         }
+
         let queue = self.queue.get_or_insert_with(|| FlowQueue::new(CAPACITY));
-        let (record, room) = (0..HEAD_BYTES + body.len(), queue.spare());
+        let record = 0..HEAD_BYTES + body.len();
+        let room = queue.spare();
         room[..HEAD_BYTES].copy_from_slice(&head);
         room[HEAD_BYTES..record.end].copy_from_slice(body);
         queue.push(

@@ -20,7 +20,7 @@ use crate::frame_metadata::{self, FrameAction, FrameMetadata};
 use crate::packet_io::PacketIo;
 use crate::shared::Shared;
 
-/// About 8 MiB.
+/// The capacity of the flow queue, which takes about 8 MiB.
 const CAPACITY: Capacity = [1024, 128, 64];
 /// A turn sends this many frames or bytes.
 const TURN_FRAMES: usize = 64;
@@ -62,7 +62,7 @@ pub(super) struct Capture<'s> {
     queue: FlowQueue<Tag>,
     /// Whether the TAP may hold frames.
     is_readable: bool,
-    /// Since when the queue has been filled, if it holds nothing but TCP acknowledgements.
+    /// When the queue started to fill, if it holds only TCP acknowledgements.
     acks_since: Option<Instant>,
 }
 
@@ -117,11 +117,13 @@ impl<'s> Capture<'s> {
     }
 
     fn read(&mut self, now: Instant) -> io::Result<()> {
-        let (mut frames, mut bytes) = (0, 0);
+        let mut frames = 0;
+        let mut bytes = 0;
         while frames < READ_FRAMES && bytes < READ_BYTES {
             match self.port.tap.read(self.queue.spare()) {
                 Ok(length) => {
-                    (frames, bytes) = (frames + 1, bytes + length);
+                    frames += 1;
+                    bytes += length;
                     self.counters.frames_in.fetch_add(1, Relaxed);
                     if self.enqueue(length, now).is_none() {
                         self.counters.count_drop(DropReason::MalformedFrame);
@@ -155,11 +157,11 @@ impl<'s> Capture<'s> {
             }
             None => ((header, None), frame),
         };
+
         self.acks_since = self.acks_since.filter(|_| flow::is_pure_ack(frame));
-        let (hash, range) = (
-            flow::hash(frame, self.shared.marks.seed),
-            length - frame.len()..length,
-        );
+
+        let hash = flow::hash(frame, self.shared.marks.seed);
+        let range = length - frame.len()..length;
         let signals = &mut Signals(&self.counters);
         self.queue
             .push(hash, (range, tag), now - self.shared.started, signals);
@@ -170,16 +172,22 @@ impl<'s> Capture<'s> {
         if self.queue.is_empty() {
             return;
         }
-        let (shared, counters, port) = (self.shared, &*self.counters, &mut self.port);
-        let (table, now_millis) = (shared.table.load(), shared.millis(now));
+        let shared = self.shared;
+        let counters = &*self.counters;
+        let port = &mut self.port;
+        let table = shared.table.load();
+        let now_millis = shared.millis(now);
         self.path.lanes().set_time(now_millis);
-        let (mut frames, mut bytes) = (0, 0);
+
+        let mut frames = 0;
+        let mut bytes = 0;
         while frames < TURN_FRAMES
             && bytes < TURN_BYTES
             && let Some(((header, punted), frame)) =
                 self.queue.pop(now - shared.started, &mut Signals(counters))
         {
-            (frames, bytes) = (frames + 1, bytes + frame.len());
+            frames += 1;
+            bytes += frame.len();
             match punted {
                 Some(punted) => self
                     .path
@@ -195,6 +203,7 @@ impl<'s> Capture<'s> {
                 ),
             }
         }
+
         self.path.flush(counters, port);
         self.path.lanes().record_sent(shared.millis(clock::now()));
     }

@@ -21,11 +21,14 @@ use crate::poller::{Poller, Source};
 use crate::shared::Shared;
 use crate::sockets::Sockets;
 
+/// How many consecutive errors a socket may return before it is treated as empty.
+const RECEIVE_ATTEMPTS_MAX: usize = 8;
+
 /// The thread's sockets for one port and IP version.
 struct Listener<'s> {
     sockets: Vec<BorrowedFd<'s>>,
     inbox: Inbox,
-    /// Userspace WireGuard if the port is its own, or `None` for sleeve's.
+    /// Userspace WireGuard if this is its port, or `None` if this is sleeve's port.
     engine: Option<&'s WireguardEngine>,
 }
 
@@ -49,21 +52,23 @@ impl<'s> Receive<'s> {
     pub(super) fn new(
         shared: &'s Shared,
         port: PacketIo,
-        (of_sleeve, queue): (&'s Sockets, usize),
+        (sleeve_sockets, queue): (&'s Sockets, usize),
         poller: &Poller,
     ) -> io::Result<Self> {
         let engine = shared
             .wireguard
             .as_ref()
-            .and_then(|of| of.userspace())
+            .and_then(|wireguard| wireguard.userspace())
             .map(Arc::as_ref);
-        let of_engine = shared
+        let wireguard_groups = shared
             .wireguard_sockets()
             .into_iter()
             .flat_map(Sockets::groups);
-        let groups = of_sleeve.groups().map(|group| (group, None));
-        let (mut listeners, mut sources) = (Vec::new(), Vec::new());
-        for (group, engine) in groups.chain(of_engine.map(|group| (group, engine))) {
+        let groups = sleeve_sockets.groups().map(|group| (group, None));
+
+        let mut listeners = Vec::new();
+        let mut sources = Vec::new();
+        for (group, engine) in groups.chain(wireguard_groups.map(|group| (group, engine))) {
             let sockets = Vec::from_iter(group.receivers(queue));
             for (index, socket) in sockets.iter().enumerate() {
                 poller.add(Source::Socket(sources.len()), *socket)?;
@@ -75,6 +80,7 @@ impl<'s> Receive<'s> {
                 engine,
             });
         }
+
         let path = ReceivePath::new(port.tap.supports_udp_gso());
         Ok(Self {
             shared,
@@ -123,8 +129,11 @@ impl<'s> Receive<'s> {
     }
 
     fn serve(&mut self, index: usize) {
-        let (shared, listener, port) = (self.shared, &mut self.listeners[index], &mut self.port);
-        let (table, now) = (shared.table.load(), wg::clock::now());
+        let shared = self.shared;
+        let listener = &mut self.listeners[index];
+        let port = &mut self.port;
+        let table = shared.table.load();
+        let now = wg::clock::now();
         let mut ctx = ReceiveContext {
             table: &table,
             macs: shared.macs(),
@@ -132,28 +141,32 @@ impl<'s> Receive<'s> {
             traffic_class: 0,
             counters: &self.counters,
         };
+
         listener.inbox.fill(|socket, buffer| {
-            let Some(got) = receive_from(listener.sockets[socket], buffer) else {
+            let Some(received) = receive_from(listener.sockets[socket], buffer) else {
                 self.gro_monitor.end_burst();
                 return None;
             };
-            count_received(ctx, &mut self.gro_monitor, got);
+            count_received(ctx, &mut self.gro_monitor, received);
             Some(Batch {
-                range: 0..got.bytes,
-                datagram_bytes: got.datagram_bytes,
-                from: got.from,
-                traffic_class: got.traffic_class,
-                arrived: got.arrived.unwrap_or(now.unix),
+                range: 0..received.bytes,
+                datagram_bytes: received.datagram_bytes,
+                from: received.from,
+                traffic_class: received.traffic_class,
+                arrived: received.arrived.unwrap_or(now.unix),
             })
         });
+
         self.path.lanes().set_time(ctx.now_millis);
         let mut previous = None;
         while let Some((socket, batch)) = listener.inbox.pop(now.unix, ctx.counters) {
-            let (arena, size) = (listener.inbox.arena(), batch.datagram_bytes);
+            let arena = listener.inbox.arena();
+            let size = batch.datagram_bytes;
             if previous.replace(socket) == Some(SPARSE) && socket != SPARSE {
                 // Sparse frames must not wait for the decryption of bulk ones.
                 self.path.flush(ctx, arena, port);
             }
+
             ctx.traffic_class = batch.traffic_class;
             if let Some(engine) = listener.engine {
                 let sessions = (engine, &mut self.inbound);
@@ -166,44 +179,51 @@ impl<'s> Receive<'s> {
                     .handle_datagrams(ctx, decoder, arena, batch.range, size, port);
             }
         }
+
         self.path.flush(ctx, listener.inbox.arena(), port);
         self.path.lanes().record_sent(shared.millis(clock::now()));
     }
 }
 
-/// Counts what one receive call gave, and says when the kernel stopped merging.
-fn count_received(ctx: ReceiveContext<'_, Framings>, watch: &mut GroMonitor, got: Received) {
-    let datagrams = got.bytes.div_ceil(got.datagram_bytes.max(1)) as u64;
+/// Counts the result of one receive call, and warns if the kernel has stopped merging datagrams (GRO).
+fn count_received(
+    ctx: ReceiveContext<'_, Framings>,
+    gro_monitor: &mut GroMonitor,
+    received: Received,
+) {
+    let datagrams = received.bytes.div_ceil(received.datagram_bytes.max(1)) as u64;
     let counters = ctx.counters;
     counters.receive_buffers.fetch_add(1, Relaxed);
     counters.datagrams_in.fetch_add(datagrams, Relaxed);
-    counters.bytes_in.fetch_add(got.bytes as u64, Relaxed);
+    counters.bytes_in.fetch_add(received.bytes as u64, Relaxed);
+
     let buffer = ReceiveBuffer {
-        from: got.from,
-        datagram_bytes: got.datagram_bytes,
+        from: received.from,
+        datagram_bytes: received.datagram_bytes,
         datagrams,
     };
-    let Some(found) = watch.observe(buffer, ctx.now_millis) else {
+    let Some(failure) = gro_monitor.observe(buffer, ctx.now_millis) else {
         return;
     };
+
     counters
         .datagrams_unmerged
-        .fetch_add(found.datagrams, Relaxed);
-    if found.should_log {
+        .fetch_add(failure.datagrams, Relaxed);
+    if failure.should_log {
         tracing::warn!(
-            from = %got.from,
+            from = %received.from,
             "UDP datagrams arrive unbatched, which reduces throughput; check that GRO is on \
              (ethtool -K INTERFACE gro on)"
         );
     }
 }
 
-/// One receive call. Errors are those of earlier sends, of strangers, or of a network that went
-/// away: none is a reason to stop.
+/// Receives one buffer. Errors come from earlier sends, from unknown hosts, or from a network that went away, so none
+/// of them is a reason to stop.
 fn receive_from(socket: BorrowedFd<'_>, buffer: &mut [u8]) -> Option<Received> {
-    for _ in 0..8 {
+    for _ in 0..RECEIVE_ATTEMPTS_MAX {
         match linux::socket::udp::receive(socket, buffer) {
-            Ok(got) => return Some(got),
+            Ok(received) => return Some(received),
             Err(error) if error.kind() == ErrorKind::WouldBlock => return None,
             Err(error) => tracing::trace!(%error, "receiving"),
         }

@@ -56,10 +56,8 @@ impl Wireguard {
 
     /// Serialises the sessions of userspace WireGuard. All its threads must have stopped.
     pub(crate) fn hand_over_sessions(&self) -> Option<Writer> {
-        let (all, mut out) = (
-            self.userspace()?.device().peer_snapshots(),
-            Writer::default(),
-        );
+        let all = self.userspace()?.device().peer_snapshots();
+        let mut out = Writer::default();
         out.put(&all.len());
         for (key, conversation) in &all {
             let endpoint = conversation.endpoint.map(|at| (at.address, at.local));
@@ -80,6 +78,7 @@ impl Wireguard {
                     .put(&(born, numbers));
             }
         }
+
         let sessions = all.iter().flat_map(|(_, peer)| &peer.sessions);
         out.put(&Vec::from_iter(
             sessions.map(|session| session.recently_received()),
@@ -89,7 +88,8 @@ impl Wireguard {
 
     /// Restores the sessions, once the peers are configured. A missing session is replaced by a new handshake.
     pub(crate) fn resume_sessions(&self, mut from: Reader<'_>) -> Option<()> {
-        let (mut device, now) = (self.userspace()?.device(), clock::now());
+        let mut device = self.userspace()?.device();
+        let now = clock::now();
         let mut all = Vec::new();
         for _ in 0..from.take::<usize>()? {
             let (key, endpoint): (_, Option<_>) = from.take()?;
@@ -122,6 +122,7 @@ impl Wireguard {
                 now,
             );
         }
+
         // A release without lanes reads a peer's messages in order, and does not write this.
         for (session, recent) in all.iter().zip(from.take::<Vec<Vec<u64>>>()?) {
             session.restore_received(&recent);
