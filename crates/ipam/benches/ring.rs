@@ -36,7 +36,7 @@ fn merge(c: &mut Criterion) {
         let mut newer = ours.to_wire();
         let last = newer.entries.last_mut().unwrap();
         last.version += 1;
-        let id = |what| BenchmarkId::new(what, tokens);
+        let id = |case| BenchmarkId::new(case, tokens);
         group.bench_function(id("nothing_new"), |b| {
             let mut ring = ours.clone();
             b.iter(|| ring.merge(&same, |_| true).unwrap());

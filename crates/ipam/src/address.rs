@@ -63,7 +63,8 @@ pub struct Subnet {
 impl Subnet {
     /// The network, if one can allocate in it.
     pub fn new(cidr: Ipv4Cidr) -> Result<Self, SubnetError> {
-        let (base, prefix_len) = (cidr.address().to_bits(), cidr.prefix_len());
+        let base = cidr.address().to_bits();
+        let prefix_len = cidr.prefix_len();
         if prefix_len > SUBNET_PREFIX_MAX {
             return Err(SubnetError::TooSmall(cidr));
         }

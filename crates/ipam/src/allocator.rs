@@ -1,8 +1,8 @@
 //! The allocator itself: ties ring, space and election together and serves requests.
 //!
-//! Every call from outside is one event: it changes the books, collects what is to be sent and
-//! answered, and ends in [`Ipam::finish`], which makes rows of what changed and puts them before
-//! everything else. So nothing leaves that a restart could forget.
+//! Every call from outside is one event: it changes the state, collects messages and answers, and ends in
+//! [`Ipam::finish`], which turns the changes into rows and outputs them before everything else. So nothing is sent that
+//! a restart could forget.
 
 mod allocate;
 mod claim;
@@ -66,7 +66,7 @@ use unsaved::Unpolled;
 use waiting::Queues;
 use weave_conflicts::WeaveConflicts;
 
-/// How often pending requests are tried again and dead containers looked at.
+/// The interval at which pending requests are retried and dead containers are checked.
 const TICK: Duration = Duration::from_secs(5);
 
 /// One peer's address allocator (docs/protocol/ipam.md).
@@ -80,7 +80,7 @@ pub struct Ipam {
     config: IpamConfig,
     rng: StdRng,
     ring: Ring,
-    /// Invariant: owns what the ring says is ours; in use is what `holdings` says is held of it.
+    /// Invariant: it owns the ranges that the ring assigns to us, and the addresses in use are those of `holdings`.
     space: Space,
     resting: Resting,
     holdings: Holdings,
@@ -91,7 +91,7 @@ pub struct Ipam {
     donors: Donors,
     askers: Askers,
     occupants: Occupants,
-    /// What is told beside the ring of [unsettled] cuts: the unheard ones, then those that were heard last.
+    /// The [unsettled] cuts that are gossiped with the ring: the unheard ones, then the most recently heard.
     cuts: Vec<Cut>,
     disputes: Disputes,
     weave_conflicts: WeaveConflicts,
@@ -102,34 +102,33 @@ pub struct Ipam {
     event: Event,
 }
 
-/// What the mesh told us about others. Snapshots share the large parts.
+/// The mesh's view of other peers. Snapshots share the large parts.
 #[derive(Debug, Clone, Default)]
 struct MeshView {
-    /// Whom it can reach, us included.
+    /// The reachable peers, including us.
     known: Arc<BTreeSet<PeerName>>,
-    /// Of everybody known or in the ring, and who else was gossiped about since we last tidied up.
+    /// The nicknames of all peers that are reachable or in the ring, and of any others gossiped since the last pruning.
     nicknames: Arc<BTreeMap<PeerName, String>>,
-    /// Peers that were to get our ring and could not be reached: those who join ask before the mesh
-    /// knows a way to them.
+    /// Peers to which our ring could not be sent. A joining peer asks for it before the mesh has a route to that peer.
     owed: BTreeSet<PeerName>,
 }
 
-/// What an event has done so far, and what came of the events before.
+/// The effects of the current event, and the state left by earlier events.
 #[derive(Debug, Clone, Default)]
 struct Event {
     store: Store,
-    /// To be sent and answered once the rows are on their way.
+    /// Messages and answers, which are output after the rows.
     effects: Vec<IpamOutput>,
     outputs: VecDeque<IpamOutput>,
-    /// Whether the ring may be another than the one stored.
+    /// Whether the ring may differ from the stored one.
     is_ring_dirty: bool,
-    /// Whether we may own another part of the ring than before.
+    /// Whether the ranges that we own may have changed.
     is_share_dirty: bool,
     /// Whether free counts may have changed.
     is_space_dirty: bool,
-    /// Whether what waits should be tried again.
+    /// Whether waiting requests should be retried.
     should_retry: bool,
-    /// What we own, as it was told last.
+    /// Our ranges, as last reported in `IpamOutput::RangesChanged`.
     told_ranges: Vec<Range>,
     /// When the next tick is due; `None` while nothing waits for one.
     next_tick: Option<Instant>,
@@ -145,8 +144,8 @@ struct Event {
 }
 
 impl Ipam {
-    /// An allocator over what was stored: all rows with a prefix of [`crate::rows`], or none. The
-    /// seed feeds every random choice.
+    /// Creates an allocator from the stored rows: all rows with a prefix of [`crate::rows`], or none. The seed drives
+    /// every random choice.
     pub fn new(
         config: IpamConfig,
         mut rows: Vec<(String, Vec<u8>)>,
@@ -159,6 +158,7 @@ impl Ipam {
             Ok(saved) => (saved, None),
             Err(foreign) => (Saved::default(), Some(foreign)),
         };
+
         let universe = config.universe.range();
         let mut ipam = Self {
             rng: StdRng::from_seed(seed),
@@ -185,16 +185,19 @@ impl Ipam {
             },
             config,
         };
-        let (name, nickname) = (ipam.config.name, ipam.config.nickname.clone());
+
+        let name = ipam.config.name;
+        let nickname = ipam.config.nickname.clone();
         Arc::make_mut(&mut ipam.mesh.known).insert(name);
         Arc::make_mut(&mut ipam.mesh.nicknames).insert(name, nickname);
+
         ipam.restore(saved)?;
         ipam.begin(foreign);
         ipam.finish(now);
         Ok(ipam)
     }
 
-    /// Takes up what was stored.
+    /// Restores the stored state.
     fn restore(&mut self, saved: Saved) -> Result<(), RestoreError> {
         let universe = self.config.universe.range();
         let us = self.config.name;
@@ -203,6 +206,7 @@ impl Ipam {
         for range in self.ring.owned_ranges(us) {
             self.space.own(range);
         }
+
         self.disputes.unknown = saved.unknown;
         self.disputes.fence = saved.fence;
         self.occupants = saved.occupants;
@@ -210,6 +214,7 @@ impl Ipam {
         if saved.remembers_nothing {
             self.disputes.remember_nothing();
         }
+
         for held in saved.owned {
             let address = held.cidr.address().to_bits();
             let row = format!("ipam/owned/{}", held.cidr);
@@ -225,11 +230,14 @@ impl Ipam {
             self.holdings.add(&held.ident, held.cidr, held.is_container);
         }
         self.holdings.take_changes();
+
         for held in saved.displaced {
-            let (ident, cidr) = (held.ident, held.cidr);
+            let ident = held.ident;
+            let cidr = held.cidr;
             self.displaced.add(ident, cidr, held.is_container);
         }
         self.displaced.take_changes();
+
         if let Some(votes) = saved.votes {
             self.victims.restore(&votes)?;
         }
@@ -241,7 +249,7 @@ impl Ipam {
         Ok(())
     }
 
-    /// Says how we begin, and divides the ring if we were told how.
+    /// Logs how the allocator is initialised, and divides the ring if seed peers are configured.
     fn begin(&mut self, foreign: Option<Foreign>) {
         match foreign {
             Some(Foreign::Peer(peer)) => {
@@ -254,6 +262,7 @@ impl Ipam {
             None if self.ring.is_empty() => self.say("No valid persisted data"),
             None => {}
         }
+
         let has_ring = !self.ring.is_empty();
         match self.config.init.clone() {
             Init::Seed(_) if has_ring => {
@@ -269,6 +278,7 @@ impl Ipam {
                 self.say("Initialising as observer - awaiting IPAM data from another peer");
             }
         }
+
         self.after_blocking_changed();
         self.event.told_ranges = merge_ranges(self.ring.owned_ranges(self.config.name));
         if !self.event.told_ranges.is_empty() {
@@ -277,9 +287,8 @@ impl Ipam {
         }
     }
 
-    /// A copy that makes other random choices from here on, for those who explore what can happen.
-    /// What is printed of an allocator (`Debug`) is all that decides what it does next, but for
-    /// these choices.
+    /// Returns a copy that makes different random choices from now on, for state-space exploration. Apart from these
+    /// choices, an allocator's `Debug` output determines all that it does next.
     #[must_use]
     pub fn fork(&self, seed: [u8; 32]) -> Self {
         Self {
@@ -306,7 +315,7 @@ impl Ipam {
         }
     }
 
-    /// A request. Answered by exactly one `IpamOutput::Answer` with its ticket.
+    /// Handles a request. It gets exactly one `IpamOutput::Answer` with its ticket.
     pub fn handle_request(&mut self, ticket: Ticket, request: Request, now: Instant) {
         self.serve(ticket, request, now);
         self.finish(now);
@@ -332,8 +341,7 @@ impl Ipam {
         self.finish(now);
     }
 
-    /// Everybody the mesh can reach, with nicknames; we are among them. To be told at start and at
-    /// each change.
+    /// Sets the reachable peers, including us, with their nicknames. Call it at start and after each change.
     pub fn handle_peers(&mut self, known: BTreeMap<PeerName, String>, now: Instant) {
         self.peers_changed(known, now);
         self.note_absences(now);
@@ -345,7 +353,7 @@ impl Ipam {
         self.election.targets = active;
     }
 
-    /// Something happened to a container.
+    /// Handles a container's start, death or removal.
     pub fn handle_container(&mut self, ident: &str, event: ContainerEvent, now: Instant) {
         match event {
             ContainerEvent::Started => self.holdings.mark_alive(ident),
@@ -358,7 +366,7 @@ impl Ipam {
         self.finish(now);
     }
 
-    /// At start: the containers that run. What is kept for others is released.
+    /// Takes the containers that are running at start, and releases the addresses of all other containers.
     pub fn handle_running(&mut self, containers: BTreeSet<String>, now: Instant) {
         let mut kept = self.holdings.containers();
         kept.extend(self.displaced.containers());
@@ -384,23 +392,25 @@ impl Ipam {
         self.finish(now);
     }
 
-    /// An `IpamOutput::Unicast` could not be sent, and why.
+    /// Handles an `IpamOutput::Unicast` that could not be sent.
     pub fn handle_unicast_failed(&mut self, to: PeerName, error: &str, now: Instant) {
         self.unicast_failed(to, error, now);
         self.finish(now);
     }
 
-    /// Time has passed.
+    /// Runs the timers that are due.
     pub fn handle_timeout(&mut self, now: Instant) {
         if self.event.next_tick.is_some_and(|at| now >= at) {
             self.event.next_tick = None;
             self.tick(now);
         }
+
         self.event.should_retry |= self.donors.forget_old(now);
         if self.donors.expire(now) {
             self.repeat_urgent_claims();
             self.event.should_retry = true;
         }
+
         self.weave_conflicts.expire(now);
         self.donate_late(now);
         self.retry(now);
@@ -420,7 +430,7 @@ impl Ipam {
         timers.into_iter().flatten().min()
     }
 
-    /// The next thing to do.
+    /// Returns the next output for the caller to carry out.
     pub fn poll_output(&mut self) -> Option<IpamOutput> {
         let output = self.event.outputs.pop_front();
         if self.event.outputs.is_empty() {
@@ -429,24 +439,28 @@ impl Ipam {
         output
     }
 
-    /// What an identifier holds.
+    /// Returns the addresses that an identifier holds.
     pub fn owned(&self, ident: &str) -> Vec<Ipv4Cidr> {
         self.holdings.cidrs(ident).to_vec()
     }
 
-    /// Panics if our books contradict each other.
+    /// Panics if the ring, the space, the holdings and the store disagree.
     pub fn assert_invariants(&self) {
         let us = self.config.name;
         self.ring.assert_invariants();
         self.holdings.assert_invariants();
         self.space.assert_matches(&self.ring.owned_ranges(us));
+
         let held = self.holdings.held_in(self.config.universe.range());
         for (ident, cidr) in &held {
             let address = cidr.address().to_bits();
             assert!(self.space.is_used(address), "{cidr} of {ident} is in use");
         }
-        let (held, active) = (held.len() as u64, self.space.active());
+
+        let held = held.len() as u64;
+        let active = self.space.active();
         assert_eq!(held, active, "what is in use has a holder");
+
         assert_eq!(self.event.store.ring(), self.ring.entries(), "stored ring");
     }
 
@@ -461,8 +475,7 @@ impl Ipam {
         }
     }
 
-    /// The ring was divided, merged into, or given from: nobody is elected any more, and what
-    /// waits is tried again.
+    /// Call after the ring was divided, merged or donated from. Ends the election and has waiting requests retried.
     fn ring_changed(&mut self) {
         self.event.is_ring_dirty = true;
         self.event.is_share_dirty = true;
@@ -473,40 +486,47 @@ impl Ipam {
         }
     }
 
-    /// What is disputed changed.
+    /// Call after the disputed ranges have changed. Blocks those ranges, and renews the ones that are no longer held.
     fn after_blocking_changed(&mut self) {
         let blocked = self.disputes.blocked();
         self.space.block(blocked);
-        // What others still have of them is older than what we make of them.
+
+        // Start a new generation, so that our entries for these ranges are newer than any copies that other peers have.
         let opened = merge_ranges(self.disputes.take_open_unknown());
         if self.ring.renew(&opened) {
             debug!(ranges = opened.len(), "a held range begins anew");
             self.ring_changed();
-            // If we die with it unheard, a Weave Net peer that takes over from us says less than we will.
+            // Broadcast now. If we crashed before others heard of it, a Weave Net peer that took over our ranges would
+            // use a lower version than ours.
             self.effect(IpamOutput::Broadcast);
-            // Who comes late may tell an owner of a gift it never heard of. It has to know better by then.
+
+            // A peer that arrives late may tell an owner of a donation that the owner never heard of. The owner must
+            // know the new generation by then.
             let witnesses = self.ring.owners();
             let mut ours = self.ring.owned_ranges(self.config.name);
             ours.retain(|range| overlaps_any(&opened, *range));
             self.hold_until_confirmed(&merge_ranges(ours), &witnesses, self.config.name);
         }
-        // What was frozen while it was contested is reported again.
+
+        // Report the free counts that were frozen during the conflict.
         self.event.is_space_dirty = true;
         self.event.should_retry = true;
     }
 
-    /// Every 5 s while something waits or somebody is dead.
+    /// Runs every 5 s while a request waits or a container is dead.
     fn tick(&mut self, now: Instant) {
         self.bury_dead(now);
-        // The rest counts rounds in which peers were asked, and no question can be sent.
+        // The rest counts rounds of asking peers, and nothing can be sent while the state is unsaved.
         if self.is_unsaved() {
             return;
         }
+
         self.recover_displaced(now);
         for claim in &mut self.queues.claims {
-            claim.what.asked = None;
+            claim.request.asked = None;
         }
         self.propose_again();
+
         let owners = self.ring.owners();
         if self.disputes.open_abandoned(&self.mesh.known, &owners, now) {
             self.after_blocking_changed();
@@ -514,6 +534,7 @@ impl Ipam {
         self.disputes.next_round();
         self.objections.next_round();
         self.ask_about_disputes();
+
         self.note_absences(now);
         self.reclaim_long_gone(now);
         self.event.should_retry = true;
@@ -528,24 +549,27 @@ impl Ipam {
             || (self.config.reclaim_after.is_some() && !self.ring.is_empty())
     }
 
-    /// Ends an event: what waits is tried again, free counts are reported, rows come first.
+    /// Ends an event: retries waiting requests, reports free counts, and outputs the rows before all other effects.
     fn finish(&mut self, now: Instant) {
         self.retry(now);
         self.report_free();
         if self.event.is_ring_dirty {
             self.forget_relieved_subnets();
         }
+
         self.collect_rows();
         let mut changes = self.event.store.take_changes();
         changes.extend(self.resting.take_changes());
         if !changes.is_empty() {
             self.event.outputs.push_back(IpamOutput::Persist(changes));
         }
+
         let mut effects = std::mem::take(&mut self.event.effects);
         if self.is_unsaved() {
             effects.retain(unsaved::is_local);
         }
         self.event.outputs.extend(effects);
+
         if !self.needs_tick() {
             self.event.next_tick = None;
         } else if self.event.next_tick.is_none() {
@@ -556,7 +580,8 @@ impl Ipam {
     /// Tells the ring how many addresses are free, if that may have changed.
     fn report_free(&mut self) {
         if std::mem::take(&mut self.event.is_space_dirty) {
-            let (space, frozen) = (&self.space, self.disputes.frozen());
+            let space = &self.space;
+            let frozen = self.disputes.frozen();
             let free_in = |range| space.free_in(range);
             self.event.is_ring_dirty |= self.ring.report_free_except(&frozen, free_in);
         }
@@ -571,6 +596,7 @@ impl Ipam {
         for (cidr, holder) in self.displaced.take_changes() {
             store.put_displaced(cidr, holder);
         }
+
         store.put_fence(&self.disputes.fence);
         store.put_occupants(&self.occupants);
         store.put_cuts(&self.cuts);
@@ -580,11 +606,13 @@ impl Ipam {
         if let Some(votes) = self.victims.take_changed() {
             store.put_votes(votes);
         }
+
         let is_first = !store.has_header() && store.has_changes();
         if std::mem::take(&mut self.event.is_ring_dirty) || is_first {
             let entries = self.ring.entries();
             store.put_ring(us, self.config.universe, entries, self.ring.seeds());
         }
+
         if std::mem::take(&mut self.event.is_share_dirty) {
             let ranges = self.ring.owned_ranges(us);
             self.space.assert_matches(&ranges);
@@ -596,12 +624,12 @@ impl Ipam {
         }
     }
 
-    /// Logs in the words of Weave Net.
+    /// Logs a line in Weave Net's format.
     fn say(&self, text: impl std::fmt::Display) {
         info!("[allocator {}] {text}", self.config.name);
     }
 
-    /// As [`Self::say`], for what is odd.
+    /// Like [`Self::say`], but logs a warning.
     fn warn(&self, text: impl std::fmt::Display) {
         warn!("[allocator {}] {text}", self.config.name);
     }
@@ -610,12 +638,12 @@ impl Ipam {
         self.mesh.nicknames.get(&peer).map_or("", String::as_str)
     }
 
-    /// `name(nickname)`, as lists have it.
+    /// Returns `name(nickname)`, the form used in lists.
     fn label(&self, peer: PeerName) -> String {
         format!("{peer}({})", self.nickname(peer))
     }
 
-    /// As sentences have it.
+    /// Returns a peer in the form used in messages.
     fn mention(&self, name: PeerName) -> Peer {
         let nickname = self.nickname(name).to_owned();
         Peer { name, nickname }

@@ -119,6 +119,7 @@ impl Paxos {
         if round > ROUND_MAX {
             return;
         }
+
         let ballot = ProposalId {
             round,
             proposer: self.us,
@@ -134,8 +135,10 @@ impl Paxos {
     pub fn step(&mut self) -> bool {
         let before = self.ours().cloned().unwrap_or_default();
         let mut ours = before.clone();
+
         let highest = self.claims.values().map(|claims| claims.promise).max();
         ours.promise = ours.promise.max(highest.unwrap_or_default());
+
         if ours.promise.is_some() && ours.accepted != ours.promise {
             let accepted = if ours.promise.proposer == self.us {
                 self.value_to_propose(&ours)
@@ -149,6 +152,7 @@ impl Paxos {
                 ours.accepted_value = value;
             }
         }
+
         if ours == before {
             return false;
         }
@@ -167,6 +171,7 @@ impl Paxos {
         if promised().count() < self.quorum {
             return None;
         }
+
         let highest = promised()
             .filter(|claims| claims.accepted.is_some())
             .max_by_key(|claims| claims.accepted);

@@ -25,14 +25,16 @@ pub use merge::{Contest, Gain, Merged};
 /// Most entries a ring may grow to by what others say. Each address given to another peer by name
 /// costs two; a ring of this size still fits into a message of 10 MB.
 pub const ENTRIES_MAX: usize = 1 << 18;
-/// So many versions are one *generation*. A range that is taken over begins a new one, whatever its old owner changes
-/// meanwhile, and so do all cuts in it (Weave Net adds 100, and leaves cuts at 0).
+/// The number of versions in one *generation*. A range that is taken over starts a new generation, whatever its old
+/// owner changes meanwhile, and so do all cuts in it. (Weave Net adds 100, and leaves cuts at 0.)
 pub(crate) const GENERATION: u32 = 1 << 16;
-/// What is left to an heir is so many generations later: what its old owner begins anew meanwhile is earlier.
+/// How many generations a range advances when a leaving peer hands it over, so that it beats any renewal by its old
+/// owner.
 const HEIR_GENERATIONS: u32 = 4;
-/// The same of what an operator has taken over: who comes back and leaves does not know of that, and nor does the heir.
+/// How many generations a range advances on `rmpeer`. It must beat a handover: a removed peer that returns and leaves
+/// does not know of the takeover, and nor does its recipient.
 const TAKEOVER_GENERATIONS: u32 = 8;
-/// The same where a majority voted.
+/// How many generations a range advances when a majority voted for the takeover.
 const VOTE_GENERATIONS: u32 = 12;
 
 /// Who owns what, as one peer knows it.
@@ -48,7 +50,7 @@ pub struct Ring {
     seeds: Vec<PeerName>,
 }
 
-/// Why a ring is none of ours.
+/// Why a ring is rejected.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RingError {
     /// Tokens do not ascend.
@@ -187,22 +189,23 @@ impl Ring {
         entry.map_or(0, |entry| first_of_generation(entry.version))
     }
 
-    /// Whether a word of this version about an address is of our generation or an earlier one, but not of the first: as when
-    /// two took the same over.
+    /// Returns whether an entry of this version for an address is of our generation or an earlier one, but not of the
+    /// first. That happens when two peers took over the same range.
     pub(crate) fn is_rival_word(&self, address: u32, version: u32) -> bool {
         let generation = first_of_generation(version);
         generation > 0 && generation <= self.generation(address)
     }
 
-    /// Whether there can be [such a word](Self::is_rival_word) about something of ours among these merged ranges.
+    /// Returns whether there can be a [rival entry](Self::is_rival_word) for a range of ours among these merged ranges.
     pub(crate) fn may_have_rival(&self, among: &[Range]) -> bool {
         let mut ours = self.segments().filter(|(_, owner)| *owner == self.us);
         ours.any(|(range, _)| overlaps_any(among, range) && self.generation(range.start) > 0)
     }
 
-    /// What was another's `before` and is ours by the first word of a later generation, ascending. So says a taker that agrees to a cut
-    /// of ours, which we may have passed on meanwhile; and it goes for the cuts that were made in that since, heard of or not.
-    /// A new cut for us looks the same if its generation is news; a whole entry, given or [left](Self::leave_to), has a later word.
+    /// Returns the ranges, ascending, that were another peer's in `before` and are now ours at the first version of a
+    /// later generation. That happens when the peer that ran `rmpeer` accepts a cut of ours, which we may have donated
+    /// meanwhile, and it covers all cuts made in that range since, known or not. A new cut for us looks the same if its
+    /// generation is new to us. A whole entry that is donated or [handed over](Self::leave_to) has a later version.
     pub(crate) fn returned_since(&self, before: &Self) -> Vec<Range> {
         let has_returned = |range: &Range| {
             let [was, is] = [before, self].map(|ring| around(&ring.entries, range.start));
@@ -215,8 +218,8 @@ impl Ring {
         ranges.filter(has_returned).collect()
     }
 
-    /// What is ours by another ring too, ascending and merged: all of it, and what is of no later generation than that
-    /// ring knows.
+    /// Returns two lists of ranges, ascending and merged: all that both rings assign to us, and those of them whose
+    /// generation is no later than the other ring knows.
     pub(crate) fn agreed_by(&self, theirs: &Self) -> [Vec<Range>; 2] {
         let ours = self.owned_ranges(self.us);
         let [mut all, mut known] = [Vec::new(), Vec::new()];
@@ -233,12 +236,13 @@ impl Ring {
                 }
             }
         }
+
         [all, known].map(merge_ranges)
     }
 
     /// Everybody who owns addresses.
     pub fn owners(&self) -> BTreeSet<PeerName> {
-        self.entries.iter().map(|e| e.peer).collect()
+        self.entries.iter().map(|entry| entry.peer).collect()
     }
 
     /// What a peer owns, entry by entry, ascending. An entry that wraps is two ranges.
@@ -255,10 +259,12 @@ impl Ring {
             let below = Range::new(self.universe.start, first.token);
             (below, last.peer)
         });
-        let ends = self.entries.iter().skip(1).map(|e| e.token);
+
+        let ends = self.entries.iter().skip(1).map(|entry| entry.token);
         let ends = ends.chain([self.universe.end]);
         let entries = self.entries.iter().zip(ends);
-        let entries = entries.map(|(e, end)| (Range::new(e.token, end), e.peer));
+        let entries = entries.map(|(entry, end)| (Range::new(entry.token, end), entry.peer));
+
         wrapped
             .into_iter()
             .filter(|(range, _)| !range.is_empty())
@@ -288,6 +294,7 @@ impl Ring {
             });
             return;
         }
+
         let middle = range.start + size / 2;
         let (lower, upper) = peers.split_at(peers.len() / 2);
         self.divide(Range::new(range.start, middle), lower);
@@ -311,12 +318,14 @@ impl Ring {
         if after != range.start && self.position(after).is_err() {
             self.insert(after, self.us);
         }
+
         let first = match self.position(range.start) {
             Ok(index) => index,
             Err(_) => self.split(range.start, to),
         };
+
         let granted = self.entries[first..].iter();
-        let count = granted.take_while(|e| e.token < range.end).count();
+        let count = granted.take_while(|entry| entry.token < range.end).count();
         for index in first..first + count {
             let distance = self.distance(index);
             let entry = &mut Arc::make_mut(&mut self.entries)[index];
@@ -331,6 +340,7 @@ impl Ring {
                 entry.free.min(distance)
             };
         }
+
         self.assert_invariants();
     }
 
@@ -344,6 +354,7 @@ impl Ring {
             version: first_of_generation(self.entries[before].version),
             free: 0,
         };
+
         Arc::make_mut(&mut self.entries).insert(index, entry);
         let distance = self.distance(index);
         Arc::make_mut(&mut self.entries)[index].free = distance;
@@ -362,8 +373,8 @@ impl Ring {
         index
     }
 
-    /// Takes over how many addresses are free in each range of ours, and raises the version of
-    /// each entry where that changed. True if anything changed.
+    /// Updates the free count of each entry of ours, and raises its version if the count changed. Returns whether any
+    /// did.
     pub fn report_free(&mut self, free_in: impl Fn(Range) -> u32) -> bool {
         self.report_free_except(&[], free_in)
     }
@@ -376,6 +387,7 @@ impl Ring {
             let after = frozen.partition_point(|range| range.start <= token);
             after > 0 && frozen[after - 1].contains(token)
         };
+
         let below = self.below_first();
         let last = self.entries.len().saturating_sub(1);
         let mut changed = false;
@@ -389,12 +401,14 @@ impl Ring {
             if peer != self.us {
                 continue;
             }
+
             let mut free = free_in(Range::new(token, self.end_of(index)));
             if index == last && !below.is_empty() {
                 free += free_in(below);
             }
             let distance = self.distance(index);
             assert!(free <= distance, "{free} addresses free of {distance}");
+
             if told != free && is_frozen(token) {
                 tracing::trace!("what is frozen is not said anew");
             } else if told != free {
@@ -407,24 +421,26 @@ impl Ring {
         changed
     }
 
-    /// Makes everything of one peer another's, and says what that was, ascending. All of it counts as free: who
-    /// uses some at once has the newer word than somebody else who took over the same and does not.
+    /// Transfers all ranges of one peer to another, and returns them, ascending. All addresses count as free, so that a
+    /// peer that allocates at once has a newer version than an idle peer that took over the same ranges.
     pub fn transfer(&mut self, from: PeerName, to: PeerName) -> Vec<Range> {
         self.pass(from, to, TAKEOVER_GENERATIONS * GENERATION, &[])
     }
 
-    /// The same, to an heir and of ourselves; but for entries with any of the `held` ranges (ascending). It has the second
-    /// word of its generation, so that it is not taken for [what came back](Self::returned_since).
+    /// Like [`Self::transfer`], but hands over our own entries, except those that overlap the `held` ranges
+    /// (ascending). They get the second version of their generation, so that they are not mistaken for [returned
+    /// ranges](Self::returned_since).
     pub fn leave_to(&mut self, heir: PeerName, held: &[Range]) -> Vec<Range> {
         self.pass(self.us, heir, HEIR_GENERATIONS * GENERATION + 1, held)
     }
 
-    /// The same as a majority decided, which says more than one operator or a peer that leaves: those may be cut off.
+    /// Like [`Self::transfer`], after a majority vote. It outranks an operator's takeover and a leaving peer's
+    /// handover, because those peers may be partitioned.
     pub fn transfer_by_vote(&mut self, from: PeerName, to: PeerName) -> Vec<Range> {
         self.pass(from, to, VOTE_GENERATIONS * GENERATION, &[])
     }
 
-    /// `step`: by how much the new version of each entry is later than the first of its present generation.
+    /// Transfers entries. The new version of each is `step` above the first version of its current generation.
     fn pass(&mut self, from: PeerName, to: PeerName, step: u32, held: &[Range]) -> Vec<Range> {
         let mut ranges = self.owned_ranges(from);
         let wraps_into_held = overlaps_any(held, self.below_first());
@@ -440,13 +456,14 @@ impl Ring {
                 entry.version = later(entry.version, step);
             }
         }
+
         ranges.retain(|range| self.owner(range.start) == Some(to));
         ranges
     }
 
-    /// We let go of `lost` ranges (ascending), as a ring of another told. What was ours `before` and is shorter now is
-    /// said in a new version: Weave Net peers compare versions alone and would go on taking the old length for right.
-    /// Not what is in `frozen` ranges: we are about to lose it.
+    /// Raises the version of each entry of ours that is shorter than `before` because a merge took the `lost` ranges
+    /// (ascending). Weave Net peers compare only versions, and would otherwise keep the old length. Entries in `frozen`
+    /// ranges are skipped, because we are about to lose them.
     pub fn shorten(&mut self, before: &Self, lost: &[Range], frozen: &[Range]) {
         for index in 0..self.entries.len() {
             let Entry { token, peer, .. } = self.entries[index];
@@ -454,7 +471,9 @@ impl Ring {
             if peer != self.us || lost.binary_search_by_key(&end, |lost| lost.start).is_err() {
                 continue;
             }
-            let earlier = before.entries.binary_search_by_key(&token, |e| e.token);
+            let earlier = before
+                .entries
+                .binary_search_by_key(&token, |entry| entry.token);
             let was_longer = earlier.is_ok_and(|earlier| before.end_of(earlier) > end);
             if was_longer && !frozen.iter().any(|frozen| frozen.contains(token)) {
                 let entry = &mut Arc::make_mut(&mut self.entries)[index];
@@ -463,9 +482,9 @@ impl Ring {
         }
     }
 
-    /// Takes later words of our own that a merge has just outbid as they were `told`, where they begin in `forgotten`
-    /// ranges (ascending): somebody may know a later one still, by which the entry is another's. Not those that report
-    /// more free addresses than there is room for by now, which Weave Net peers refuse.
+    /// Restores newer entries of ours, which a merge has just outbid, as they were `told`, if they begin in `forgotten`
+    /// ranges (ascending). Some peer may know a still newer version that assigns the entry to another peer. Entries
+    /// that report more free addresses than they now have are skipped, because Weave Net peers reject them.
     pub(crate) fn recall(&mut self, before: &Self, told: &[Entry], forgotten: &[Range]) {
         let us = self.us;
         let is_forgotten =
@@ -512,6 +531,7 @@ impl Ring {
                 *free.entry(entry.peer).or_default() += u64::from(entry.free);
             }
         }
+
         let weighed = free.into_iter().map(|(peer, free)| {
             let weight = free as f64 * rng.random::<f64>();
             (weight, peer)
@@ -521,7 +541,7 @@ impl Ring {
         weighed.into_iter().map(|(_, peer)| peer).collect()
     }
 
-    /// Panics if this is no ring.
+    /// Panics if the ring is malformed.
     pub fn assert_invariants(&self) {
         if let Err(error) = check(self.universe, &self.entries) {
             panic!("broken ring of {}: {error}", self.us);
@@ -530,14 +550,17 @@ impl Ring {
 
     /// Whether all of the range is ours.
     fn owns(&self, range: Range) -> bool {
-        let inside = self.segments().filter(|(r, _)| r.overlaps(range));
+        let inside = self
+            .segments()
+            .filter(|(segment, _)| segment.overlaps(range));
         let mut inside = inside.peekable();
         inside.peek().is_some() && inside.all(|(_, owner)| owner == self.us)
     }
 
     /// Index of the entry that begins at `token`, or where it would be inserted.
     fn position(&self, token: u32) -> Result<usize, usize> {
-        self.entries.binary_search_by_key(&token, |e| e.token)
+        self.entries
+            .binary_search_by_key(&token, |entry| entry.token)
     }
 
     /// What lies below the first token and belongs to the last entry; often nothing.
@@ -545,14 +568,14 @@ impl Ring {
         let end = self
             .entries
             .first()
-            .map_or(self.universe.start, |e| e.token);
+            .map_or(self.universe.start, |entry| entry.token);
         Range::new(self.universe.start, end)
     }
 
     /// Where an entry ends, wrapping left aside.
     fn end_of(&self, index: usize) -> u32 {
         let next = self.entries.get(index + 1);
-        next.map_or(self.universe.end, |e| e.token)
+        next.map_or(self.universe.end, |entry| entry.token)
     }
 
     /// How many addresses an entry has.
@@ -561,19 +584,19 @@ impl Ring {
     }
 }
 
-/// The entry with this address, of a ring that is about it.
+/// Returns the entry that contains an address of the universe.
 fn around(entries: &[Entry], address: u32) -> Option<&Entry> {
     let after = entries.partition_point(|entry| entry.token <= address);
     let index = after.checked_sub(1);
     index.map_or_else(|| entries.last(), |index| entries.get(index))
 }
 
-/// The version with which the generation of another one begins.
+/// Returns the first version of the generation that contains `version`.
 const fn first_of_generation(version: u32) -> u32 {
     version - version % GENERATION
 }
 
-/// The version that is a `step` later than the first of the generation of another one. What comes after the last of all has its number.
+/// Returns the version that is `step` above the first of `version`'s generation. Saturates at the greatest version.
 const fn later(version: u32, step: u32) -> u32 {
     first_of_generation(version).saturating_add(step)
 }
@@ -600,9 +623,10 @@ fn check(universe: Range, entries: &[Entry]) -> Result<(), RingError> {
     if !in_order(u32::lt) {
         return Err(RingError::TokenTwice);
     }
-    if !entries.iter().all(|e| universe.contains(e.token)) {
+    if !entries.iter().all(|entry| universe.contains(entry.token)) {
         return Err(RingError::TokenOutOfRange);
     }
+
     for (index, entry) in entries.iter().enumerate() {
         let distance = distance_after(universe, entries, index);
         if entry.free > distance {

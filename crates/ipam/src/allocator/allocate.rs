@@ -1,4 +1,4 @@
-//! Any free address (docs/protocol/ipam.md 5), and whom to ask for space (2.3).
+//! Allocates any free address (docs/protocol/ipam.md 5), and chooses a donor to ask for space (2.3).
 
 use std::net::Ipv4Addr;
 use std::time::Instant;
@@ -16,26 +16,27 @@ use crate::address::overlaps_any;
 use crate::{ANONYMOUS, Answer, IpamOutput, Order, Outcome, Refusal, Ticket};
 
 impl Ipam {
-    /// Gives out an address, or asks for space and returns nothing.
+    /// Allocates an address. Returns `None` if the request has to wait, for example for a donation.
     pub(super) fn try_allocate(
         &mut self,
-        what: &Allocation,
+        allocation: &Allocation,
         ticket: Option<Ticket>,
         now: Instant,
     ) -> Option<Outcome> {
         if self.event.is_leaving {
             return Some(Err(Refusal::Cancelled));
         }
-        if let Some(cidr) = self.held_already(what) {
-            let cidr = what.subnet.cidr(cidr.address().to_bits());
+        if let Some(cidr) = self.held_already(allocation) {
+            let cidr = allocation.subnet.cidr(cidr.address().to_bits());
             return Some(Ok(Answer::Address(cidr)));
         }
+
         if let Some(namesake) = &self.event.namesake {
             return Some(Err(Refusal::NameTaken(namesake.clone())));
         }
         let universe = self.config.universe;
-        if !what.subnet.range().overlaps(universe.range()) {
-            let subnet = what.subnet;
+        if !allocation.subnet.range().overlaps(universe.range()) {
+            let subnet = allocation.subnet;
             return Some(Err(Refusal::OutOfRange { subnet, universe }));
         }
         if let Some(refusal) = self.write_refusal() {
@@ -44,24 +45,30 @@ impl Ipam {
         if self.event.is_paused {
             return None;
         }
+
         self.establish();
         if self.ring.is_empty() {
             return None;
         }
-        let hosts = what.subnet.host_range().intersection(universe.range());
-        if let Some(address) = hosts.and_then(|hosts| self.take_free(hosts, what.order)) {
-            let cidr = what.subnet.cidr(address);
+
+        let hosts = allocation
+            .subnet
+            .host_range()
+            .intersection(universe.range());
+        if let Some(address) = hosts.and_then(|hosts| self.take_free(hosts, allocation.order)) {
+            let cidr = allocation.subnet.cidr(address);
             if !self.disputes.unknown.is_empty() {
                 debug!(%cidr, "using new space while the old is held");
             }
-            self.assign(ticket, &what.ident, cidr, what.is_container);
+            self.assign(ticket, &allocation.ident, cidr, allocation.is_container);
             return Some(Ok(Answer::Address(cidr)));
         }
-        // Where our ring is frozen it may say that more is free than is.
+
+        // A frozen entry of ours may report more free addresses than there are.
         let has_held = hosts.is_some_and(|hosts| {
             self.space.free_in(hosts) > 0 || overlaps_any(&self.disputes.frozen(), hosts)
         });
-        self.request_space(what.subnet.range(), has_held, now);
+        self.request_space(allocation.subnet.range(), has_held, now);
         None
     }
 
@@ -75,21 +82,24 @@ impl Ipam {
         self.space.claim(address).then_some(address)
     }
 
-    /// What somebody holds in the subnet already. Whoever asks lives.
-    fn held_already(&mut self, what: &Allocation) -> Option<Ipv4Cidr> {
-        if what.ident == ANONYMOUS {
+    /// Returns the address that the requester already holds in the subnet. The request shows that its holder is alive.
+    fn held_already(&mut self, allocation: &Allocation) -> Option<Ipv4Cidr> {
+        if allocation.ident == ANONYMOUS {
             return None;
         }
-        let range = what.subnet.range();
-        let held = self.holdings.first_in(&what.ident, range);
+
+        let range = allocation.subnet.range();
+        let held = self.holdings.first_in(&allocation.ident, range);
         if held.is_some() {
-            self.holdings.mark_alive(&what.ident);
-            self.holdings.flag(&what.ident, what.is_container);
+            self.holdings.mark_alive(&allocation.ident);
+            self.holdings
+                .flag(&allocation.ident, allocation.is_container);
             return held;
         }
+
         // A container keeps the address it uses while its new owner is asked for it; one that is
         // known to clash is given another.
-        self.displaced.settle(&what.ident, range)
+        self.displaced.settle(&allocation.ident, range)
     }
 
     /// Records an address that a request has just got.
@@ -114,8 +124,8 @@ impl Ipam {
         self.event.is_space_dirty = true;
     }
 
-    /// Asks somebody who reports free addresses there, unless an answer is awaited. Says so if we have
-    /// some ourselves and may not use them: that would be a reason to give us nothing.
+    /// Asks a peer that reports free addresses in the range, unless an answer is pending. If we have free addresses
+    /// that we may not use, the donor is told so, because it would otherwise give us nothing.
     fn request_space(&mut self, range: Range, has_held: bool, now: Instant) {
         let universe = self.config.universe.range();
         let Some(wanted) = range.intersection(universe) else {
@@ -124,19 +134,23 @@ impl Ipam {
         if self.donors.is_asked(range) {
             return;
         }
+
         let mut donors = self.ring.choose_donors(wanted, &mut self.rng);
         donors.retain(|donor| self.mesh.known.contains(donor) && *donor != self.config.name);
         donors.retain(|donor| !self.donors.has_denied(*donor, range));
-        let fresh = |donor: &&PeerName| !self.donors.was_silent(**donor);
-        // Who told its ring can be asked at once.
-        let known = |donor: &&PeerName| fresh(donor) && !self.disputes.may_surprise(**donor);
-        let fresh = donors
+
+        let is_responsive = |donor: &&PeerName| !self.donors.was_silent(**donor);
+        // A peer whose ring we have received can be asked at once.
+        let is_ready =
+            |donor: &&PeerName| is_responsive(donor) && !self.disputes.may_surprise(**donor);
+        let preferred = donors
             .iter()
-            .find(known)
-            .or_else(|| donors.iter().find(fresh));
-        let Some(&donor) = fresh.or_else(|| donors.first()) else {
+            .find(is_ready)
+            .or_else(|| donors.iter().find(is_responsive));
+        let Some(&donor) = preferred.or_else(|| donors.first()) else {
             return;
         };
+
         if self.asks_for_ring(donor, range, now) {
             return;
         }
@@ -144,6 +158,7 @@ impl Ipam {
             let payload = Said::Holds(range).encode();
             self.effect(IpamOutput::WeftUnicast { to: donor, payload });
         }
+
         let is_unheard = has_held && self.donors.was_any_silent();
         let part = is_unheard.then(|| self.part_owned_by(donor, wanted));
         let sent = part.flatten().unwrap_or(range);
@@ -155,8 +170,8 @@ impl Ipam {
         });
     }
 
-    /// Some part of a range that is a donor's alone, so that nothing we hold back counts against us there. A Weave Net
-    /// peer on the way to it passes on no word of that.
+    /// Picks a part of the range that only the donor owns, so that the free addresses that we hold back do not count
+    /// against us. A Weave Net peer on the route does not relay the message that says we hold them back.
     fn part_owned_by(&mut self, donor: PeerName, range: Range) -> Option<Range> {
         debug!(%donor, "asking for a part of the donor's own");
         let owned = self.ring.owned_ranges(donor).into_iter();
@@ -164,8 +179,8 @@ impl Ipam {
         parts.choose(&mut self.rng)
     }
 
-    /// Whether a peer has to tell its ring before it may be asked for space, which it is asked for here: what it gave us
-    /// before our disk was lost could not be told from what it gives now.
+    /// Asks a donor for its ring if we need that before we ask for space, and returns whether we do. Without the ring,
+    /// a donation from before our disk was lost could not be told from a new one.
     pub(super) fn asks_for_ring(&mut self, donor: PeerName, range: Range, now: Instant) -> bool {
         let has_to = self.disputes.may_surprise(donor);
         if has_to {

@@ -1,4 +1,4 @@
-//! One address asked for by number (docs/protocol/ipam.md 5).
+//! Claims of one specific address (docs/protocol/ipam.md 5).
 
 use std::time::Instant;
 
@@ -16,7 +16,7 @@ use crate::{ANONYMOUS, Answer, IpamOutput, Outcome, Refusal, Ticket};
 const FAILURES_MAX: u32 = 5;
 
 impl Ipam {
-    /// Takes the address, or asks its owner for it and returns nothing.
+    /// Claims the address. Returns `None` if the claim has to wait, for example for the address's owner.
     pub(super) fn try_claim(
         &mut self,
         claim: &mut Claim,
@@ -26,12 +26,14 @@ impl Ipam {
         if self.event.is_leaving {
             return Some(Err(Refusal::Cancelled));
         }
+
         let cidr = claim.cidr;
         let address = cidr.address().to_bits();
         let is_inside = self.config.universe.contains(address);
         if let Some(outcome) = self.claim_held(&claim.ident, cidr, claim.is_container) {
             return Some(outcome);
         }
+
         if let Some(namesake) = &self.event.namesake {
             let refusal = Refusal::NameTaken(namesake.clone());
             return (!claim.is_recovery).then_some(Err(refusal));
@@ -39,6 +41,7 @@ impl Ipam {
         if let Some(refusal) = self.write_refusal() {
             return (!claim.is_recovery).then_some(Err(refusal));
         }
+
         if !is_inside {
             self.assign(ticket, &claim.ident, cidr, claim.is_container);
             tracing::debug!(%cidr, ident = %claim.ident, "address claimed that is not in our range");
@@ -55,9 +58,10 @@ impl Ipam {
         if self.event.is_paused && !claim.is_recovery {
             return None;
         }
+
         self.establish();
         let Some(owner) = self.ring.owner(address) else {
-            // Who was found to use the address already gains nothing by waiting for a ring.
+            // A claimant that is known to use the address already gains nothing by waiting for a ring.
             let is_kept =
                 !claim.is_recovery && self.displaced.user(cidr.address()) == Some(&claim.ident);
             return is_kept.then_some(Ok(Answer::Done));
@@ -65,15 +69,16 @@ impl Ipam {
         if owner != self.config.name {
             return self.ask_owner(claim, owner, now);
         }
+
         if !self.space.claim(address) {
-            // Ours, not in use and yet not to be had: it is disputed, which ends.
+            // The address is ours and unused, but disputed. Wait for the dispute to end.
             return None;
         }
         self.assign(ticket, &claim.ident, cidr, claim.is_container);
         Some(Ok(Answer::Done))
     }
 
-    /// The answer if the address has a holder on this host.
+    /// Returns the outcome of a claim if the address already has a holder on this host.
     pub(super) fn claim_held(
         &mut self,
         ident: &str,
@@ -86,6 +91,7 @@ impl Ipam {
             self.holdings.flag(&holder, is_container);
             return Some(Ok(Answer::Done));
         }
+
         let is_inside = self.config.universe.contains(cidr.address().to_bits());
         let refusal = if !is_inside {
             if self.holdings.is_dead(&holder) {
@@ -102,14 +108,14 @@ impl Ipam {
         Some(Err(refusal))
     }
 
-    /// A request went unanswered: it may have been lost, or been there before the first ring. Claims with a deadline ask
-    /// again now, since the next tick may be too late for them.
+    /// Makes claims with a deadline ask again now, because the next tick may be too late for them. An unanswered
+    /// request may have been lost, or have arrived before the owner had a ring.
     pub(super) fn repeat_urgent_claims(&mut self) {
         for waiting in &mut self.queues.claims {
-            let wanted = Range::single(waiting.what.cidr.address().to_bits());
-            let is_unanswered = !waiting.what.has_failed && !self.donors.is_asked(wanted);
+            let wanted = Range::single(waiting.request.cidr.address().to_bits());
+            let is_unanswered = !waiting.request.has_failed && !self.donors.is_asked(wanted);
             if waiting.deadline.is_some() && is_unanswered {
-                waiting.what.asked = None;
+                waiting.request.asked = None;
             }
         }
     }
@@ -119,16 +125,19 @@ impl Ipam {
         if claim.asked == Some(owner) {
             return None;
         }
+
         claim.asked = Some(owner);
         claim.has_failed = false;
         if !self.mesh.known.contains(&owner) {
             let error = format!("unknown relay destination: {owner}");
             return self.owner_unreachable(claim, owner, &error);
         }
+
         let wanted = Range::single(claim.cidr.address().to_bits());
         if self.asks_for_ring(owner, wanted, now) {
             return None;
         }
+
         self.donors.ask(owner, wanted, wanted, now);
         if claim.is_recovery {
             let payload = Said::Uses(wanted).encode();
@@ -142,7 +151,7 @@ impl Ipam {
         None
     }
 
-    /// The owner could not be asked; too often, and the claim fails.
+    /// Records that the owner could not be asked. The claim fails if that happens too often.
     fn owner_unreachable(
         &self,
         claim: &mut Claim,
@@ -152,10 +161,12 @@ impl Ipam {
         if std::mem::replace(&mut claim.has_failed, true) {
             return None;
         }
+
         claim.failures += 1;
         if claim.is_recovery || claim.failures <= FAILURES_MAX {
             return None;
         }
+
         let error = error.to_owned();
         Some(Err(self.owned_by_other(
             claim,
@@ -177,15 +188,16 @@ impl Ipam {
         }
     }
 
-    /// A request for space, or our ring, could not be sent.
+    /// Handles a space request or ring update that could not be sent.
     pub(super) fn unicast_failed(&mut self, to: PeerName, error: &str, now: Instant) {
         self.owe_ring(to);
         if self.donors.unreachable(to, now) {
             self.event.should_retry = true;
         }
+
         for mut claim in std::mem::take(&mut self.queues.claims) {
-            let outcome = if claim.what.asked == Some(to) {
-                self.owner_unreachable(&mut claim.what, to, error)
+            let outcome = if claim.request.asked == Some(to) {
+                self.owner_unreachable(&mut claim.request, to, error)
             } else {
                 None
             };
@@ -196,21 +208,23 @@ impl Ipam {
         }
     }
 
-    /// A peer has nothing to give inside a range: claims of its addresses there fail.
+    /// Handles a peer's denial for a range: claims of its addresses in that range fail.
     pub(super) fn denied(&mut self, from: PeerName, range: Range, now: Instant) {
         if self.donors.denied(from, range, now) {
             self.event.should_retry = true;
         }
+
         for claim in std::mem::take(&mut self.queues.claims) {
-            let address = claim.what.cidr.address().to_bits();
+            let address = claim.request.cidr.address().to_bits();
             let is_meant = range.contains(address) && self.ring.owner(address) == Some(from);
             if !is_meant {
                 self.queues.claims.push(claim);
                 continue;
             }
-            let refusal = self.owned_by_other(&claim.what, from, OwnerResponse::Denies);
-            if claim.what.is_recovery {
-                self.recovery_denied(&claim.what, &refusal, now);
+
+            let refusal = self.owned_by_other(&claim.request, from, OwnerResponse::Denies);
+            if claim.request.is_recovery {
+                self.recovery_denied(&claim.request, &refusal, now);
             } else {
                 self.claim_ended(&claim, Err(refusal));
             }

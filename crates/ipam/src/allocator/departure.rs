@@ -1,4 +1,4 @@
-//! Containers that die, we who leave, and peers that are gone for good (docs/protocol/ipam.md 6 and 7).
+//! Handles dead containers, this peer's departure, and the removal of other peers (docs/protocol/ipam.md 6 and 7).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use crate::address::merge_ranges;
 use crate::refusal::Candidate;
 use crate::{Answer, IpamOutput, Outcome, Refusal, TakeOver};
 
-/// Most pairs of a range and an absent peer whose word about it is awaited after one takeover; and most of all pairs
-/// that rings can bring about by giving us something back.
+/// The limit on pending confirmations, each a pair of a range and an absent peer, after one takeover. It also limits
+/// the total that received rings can cause by returning ranges to us.
 pub(super) const HELD_MAX: usize = 1 << 16;
 
 impl Ipam {
@@ -25,7 +25,7 @@ impl Ipam {
         }
     }
 
-    /// Releases what containers held that are dead too long.
+    /// Releases the addresses of containers that have been dead too long.
     pub(super) fn bury_dead(&mut self, now: Instant) {
         for ident in self.holdings.long_dead(now) {
             info!(ident, "releasing addresses of a dead container");
@@ -33,24 +33,27 @@ impl Ipam {
         }
     }
 
-    /// Hands what we may use to an heir and ends. An heir uses at once what it is left, so what is held back stays ours
-    /// until we are removed.
+    /// Hands our usable ranges to another peer and stops serving. The recipient uses them at once, so ranges that are
+    /// held back stay ours until we are removed.
     pub(super) fn leave(&mut self) -> Answer {
         self.event.is_leaving = true;
         self.cancel_all();
+
         if self.event.namesake.is_some() {
-            // What is ours by name may be in use at the other machine.
+            // The ranges under our peer name may be in use on the other machine.
             info!("leaving without handing over addresses: another machine has our peer name");
             return Answer::Done;
         }
         let Some(heir) = self.heir() else {
             return Answer::Done;
         };
+
         let universe = self.config.universe.range();
         for (ident, cidr) in self.holdings.held_in(universe) {
             self.holdings.remove(&ident, cidr.address());
         }
         self.space.clear();
+
         let given = self.ring.leave_to(heir, &self.disputes.blocked());
         for range in self.ring.owned_ranges(self.config.name) {
             warn!(%range, "range not handed over, because another peer may own it: run rmpeer on a remaining peer");
@@ -59,10 +62,12 @@ impl Ipam {
         if given.is_empty() {
             return Answer::Done;
         }
+
         info!(%heir, ranges = given.len(), "handing ranges over");
         for range in given {
             self.disputes.lose(range);
         }
+
         self.ring_changed();
         self.effect(IpamOutput::Broadcast);
         if self.mesh.known.contains(&heir) {
@@ -71,7 +76,8 @@ impl Ipam {
         Answer::Done
     }
 
-    /// Who gets what we leave: an owner in reach, anybody in reach, any owner, anybody; nobody of another ring.
+    /// Chooses the recipient of our ranges. In order of preference: a reachable owner, any reachable peer, any owner,
+    /// any peer. A peer with an incompatible ring is never chosen.
     fn heir(&self) -> Option<PeerName> {
         let us = self.config.name;
         let known = |peer: &PeerName| self.mesh.known.contains(peer);
@@ -83,6 +89,7 @@ impl Ipam {
             let names = self.mesh.nicknames.keys().copied();
             names.filter(|peer| *peer != us && !self.disputes.refused().contains_key(peer))
         };
+
         owners()
             .find(known)
             .or_else(|| named().find(known))
@@ -98,6 +105,7 @@ impl Ipam {
         if self.event.is_leaving {
             return Err(Refusal::Cancelled);
         }
+
         let victim = self.resolve(&wanted.peer)?;
         if victim == self.config.name {
             return Err(Refusal::IsUs(self.mention(victim)));
@@ -105,11 +113,12 @@ impl Ipam {
         if self.mesh.known.contains(&victim) && !wanted.is_forced {
             return Err(Refusal::PeerInReach(self.mention(victim)));
         }
+
         let taken = self.ring.transfer(victim, self.config.name);
         Ok(Answer::TakenOver(self.take_ranges(victim, taken)))
     }
 
-    /// These ranges of another peer are ours by our ring now; says how many addresses that is.
+    /// Adopts ranges of another peer that our ring now assigns to us, and returns the number of addresses.
     pub(super) fn take_ranges(&mut self, victim: PeerName, taken: Vec<Range>) -> u64 {
         self.occupants.retain(|_, user| *user != victim);
         self.objections.forget(victim);
@@ -117,6 +126,7 @@ impl Ipam {
         if taken.is_empty() {
             return 0;
         }
+
         tracing::debug!(%victim, ranges = taken.len(), "taking over");
         self.disputes.removed(victim);
         let mut count = 0;
@@ -125,10 +135,12 @@ impl Ipam {
             self.space.own(range);
             self.disputes.taken.push(range);
         }
-        // Blocked below, with what waits for witnesses.
+
+        // These are blocked below, together with the ranges that wait for witnesses.
         self.hold_unsettled();
         self.ring_changed();
         self.effect(IpamOutput::Broadcast);
+
         let in_reach = Arc::clone(&self.mesh.known);
         if in_reach.len() > 1 {
             tracing::debug!("what was taken over waits for those in reach");
@@ -137,27 +149,30 @@ impl Ipam {
         count
     }
 
-    /// These witnesses may have been given some of what we took by its former owner, and we not have heard.
-    /// So it is not used until each of them tells a ring in which it is ours.
+    /// Holds back the `taken` ranges until each witness sends a ring that assigns them to us. The former owner may have
+    /// donated parts of them to a witness without our knowledge.
     pub(super) fn hold_until_confirmed(
         &mut self,
         taken: &[Range],
         witnesses: &BTreeSet<PeerName>,
         victim: PeerName,
     ) {
-        // Who has no part in our ring cannot have been given any of it.
+        // A peer with an incompatible ring cannot have received any of them.
         let strangers: BTreeSet<PeerName> = self.disputes.refused().keys().copied().collect();
         let is_witness = |peer: &&PeerName| **peer != self.config.name && **peer != victim;
         let witnesses = witnesses.difference(&strangers).filter(is_witness);
-        // Those in reach first: a ring can name any number of others.
+
+        // Reachable peers come first, because a ring can name any number of others.
         let (near, mut far): (Vec<PeerName>, Vec<PeerName>) =
             witnesses.partition(|witness| self.mesh.known.contains(witness));
         let owners = self.ring.owners();
         far.sort_by_key(|witness| !owners.contains(witness));
+
         let most = (HELD_MAX / taken.len().max(1)).max(near.len());
         for witness in near.into_iter().chain(far).take(most) {
             self.disputes.await_word(witness, taken);
         }
+
         self.ask_about_disputes();
         self.after_blocking_changed();
     }
@@ -171,6 +186,7 @@ impl Ipam {
         {
             return Ok(name);
         }
+
         peers.retain(|peer| self.nickname(*peer) == typed);
         let typed = typed.to_owned();
         match peers.len() {

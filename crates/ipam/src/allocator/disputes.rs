@@ -1,11 +1,10 @@
-//! Ranges nobody here may use for now: contested ones and those behind the fence.
+//! Ranges that this peer may not use for now: contested ones and fenced ones.
 //!
-//! A range is *contested* while the ring somebody told us gives it to another although addresses in
-//! use here are in it, or to a rival who took it over too; our ring is kept.
-//! A range is *fenced* that a ring gave to us although by our
-//! own ring it belonged to a peer who is in reach and said nothing itself: that peer may be using
-//! it. Both end by themselves: by the next ring of whoever told us, by the former owner's consent,
-//! or when these peers are gone, a former owner for half a minute.
+//! A range is *contested* while a received ring assigns it to another peer although addresses in it are in use here, or
+//! to a rival that took it over too. We keep our own entry meanwhile. A range is *fenced* if a received ring assigned
+//! it to us while our ring had it with a reachable peer that has not confirmed this, and so may still use it. Both
+//! states end by themselves: with the sender's next ring, with the former owner's consent, or when these peers are gone
+//! (a former owner for half a minute).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -16,7 +15,7 @@ use crate::address::{merge_ranges, overlaps_any};
 use crate::ring::{Contest, Ring, RingError};
 use crate::status::ContestStatus;
 
-/// Most contests of one teller that are shown. All are heeded.
+/// The limit on contests that are shown for one peer. All of them are enforced.
 const SHOWN_MAX: usize = 256;
 /// In how many rounds, 5 s apart, a witness of a takeover is asked for its ring.
 pub(super) const ASKED_MAX: u32 = 6;
@@ -24,7 +23,7 @@ pub(super) const ASKED_MAX: u32 = 6;
 /// How often these rounds begin again for a witness that comes into reach.
 const RETURNS_MAX: u32 = 3;
 
-/// After which absence of a former owner nobody is expected to object any more.
+/// How long a former owner must be absent before we stop expecting it to object.
 const ABANDONED: Duration = Duration::from_secs(30);
 
 /// What one peer disputes.
@@ -44,23 +43,25 @@ pub(super) struct Disputes {
     pub(super) fence: Vec<(Range, PeerName)>,
     /// Since when former owners are out of reach, of those in the fence.
     absent: BTreeMap<PeerName, Instant>,
-    /// What we took over since we started, or were told to own after our disk was lost: somebody may know better,
-    /// and then we yield.
+    /// The ranges that we took over since we started, or that were assigned to us after our disk was lost. Another peer
+    /// may have a better claim, and then we yield.
     pub(super) taken: Vec<Range>,
-    /// Ranges whose history nobody knows that we could ask, as long as they are in the fence.
+    /// Fenced ranges whose history no peer that we could ask knows.
     pub(super) unknown: Vec<Range>,
-    /// Who told us a ring since our disk was lost, or we are new here; `None` once everybody did, and what a ring
-    /// newly says is ours was just given to us.
+    /// The peers that have sent us a ring since we started without state. `None` once all have: from then on, a range
+    /// that a ring newly assigns to us is a fresh donation.
     heard: Option<BTreeSet<PeerName>>,
-    /// In how many rounds the word of peers was asked for that have not answered.
+    /// For each peer that has not answered, the number of rounds in which it was asked to confirm.
     asked: BTreeMap<PeerName, u32>,
-    /// How often those whose word is awaited came into reach meanwhile.
+    /// How often each awaited peer has become reachable again.
     returns: BTreeMap<PeerName, u32>,
-    /// Who came into reach while we held back what it may have taken over too, and has told no ring since.
+    /// Peers that became reachable while we held back ranges that they may have taken over too, and have sent no ring
+    /// since.
     pub(super) possible_rivals: BTreeSet<PeerName>,
-    /// Who says that a range is ours but does not know since when, and for how many rounds.
+    /// Peers that assign a range to us but do not know its generation, with the number of rounds for which that has
+    /// lasted.
     behind: BTreeMap<PeerName, u32>,
-    /// Peers whose ring is none of ours, and why.
+    /// The peers whose ring is incompatible with ours, each with the reason.
     refused: BTreeMap<PeerName, RingError>,
 }
 
@@ -73,15 +74,15 @@ impl Disputes {
     }
 
     /// What is contested by the rings of all but one peer.
-    pub(super) fn contested_by_others(&self, but: PeerName) -> impl Iterator<Item = Range> {
+    pub(super) fn contested_by_others(&self, except: PeerName) -> impl Iterator<Item = Range> {
         let others = self
             .contests
             .iter()
-            .filter(move |(teller, _)| **teller != but);
+            .filter(move |(teller, _)| **teller != except);
         others.flat_map(|(_, told)| told.ranges.iter().copied())
     }
 
-    /// What is fenced, whoever's word is awaited; merged.
+    /// Returns all fenced ranges, merged.
     pub(super) fn unconfirmed(&self) -> Vec<Range> {
         merge_ranges(self.fence.iter().map(|(range, _)| *range).collect())
     }
@@ -91,7 +92,8 @@ impl Disputes {
         !self.fence.is_empty() || !self.contests.is_empty()
     }
 
-    /// Those whose ring may end a dispute, in this round. Who told of a contest may mean it, and is asked less and less.
+    /// Returns the peers to ask in this round, because their ring may end a dispute. A peer that contests a range may
+    /// keep doing so, and is asked with exponential backoff.
     pub(super) fn disputants(&self) -> BTreeSet<PeerName> {
         let formers = self.fence.iter().map(|(_, former)| *former);
         let mut disputants: BTreeSet<PeerName> = formers.collect();
@@ -115,18 +117,20 @@ impl Disputes {
         self.unknown.extract_if(.., is_open).collect()
     }
 
-    /// Where our entries must not look newer: contested ranges that everybody else takes for another's, and
-    /// [those we may have given away](Self::forgotten).
+    /// Returns the ranges in which our versions must not rise: contested ranges that all other peers assign to another
+    /// owner, and [ranges that we may have donated](Self::forgotten).
     pub(super) fn frozen(&self) -> Vec<Range> {
         let lost = self.contests.values().flat_map(|told| &told.lost);
         merge_ranges(lost.copied().chain(self.forgotten()).collect())
     }
 
-    /// Ranges of unknown history that are still held, ascending: somebody may have a later word about them than we know.
+    /// Returns the ranges of unknown history that are still held back, ascending. Some peer may have newer entries for
+    /// them.
     pub(super) fn forgotten(&self) -> Vec<Range> {
         if self.unknown.is_empty() {
             return Vec::new();
         }
+
         let held = self.unconfirmed();
         let held_of = |unknown: Range| {
             let first = held.partition_point(|range| range.end <= unknown.start);
@@ -140,7 +144,7 @@ impl Disputes {
             .collect()
     }
 
-    /// We had no ring until now, and may have owned something, and given it away.
+    /// Records that we had no ring until now, and so may have owned and donated ranges without remembering it.
     pub(super) fn remember_nothing(&mut self) {
         self.heard = Some(BTreeSet::new());
     }
@@ -156,7 +160,7 @@ impl Disputes {
         heard.is_some_and(|heard| !heard.contains(&peer))
     }
 
-    /// Notes that a peer told us its ring; returns whether that is worth anything.
+    /// Records that a peer has sent its ring, and returns whether we were still waiting for it.
     pub(super) fn hear(&mut self, teller: PeerName, mut everybody: BTreeSet<PeerName>) -> bool {
         let Some(heard) = &mut self.heard else {
             return false;
@@ -175,11 +179,13 @@ impl Disputes {
         if contests.is_empty() {
             return self.contests.remove(&teller).is_some();
         }
+
         let ranges = merge_ranges(contests.iter().map(|contest| contest.range).collect());
         let lost = contests.iter().filter(|contest| contest.is_lost);
         let lost = merge_ranges(lost.map(|contest| contest.range).collect());
         let mut shown = contests;
         shown.truncate(SHOWN_MAX);
+
         let told = self.contests.entry(teller).or_default();
         let is_new = told.ranges != ranges;
         *told = Told {
@@ -191,12 +197,13 @@ impl Disputes {
         is_new
     }
 
-    /// Notes that a peer's ring is none of ours; returns whether that is new.
+    /// Records that a peer's ring is incompatible with ours, and returns whether that is new.
     pub(super) fn refuse(&mut self, teller: PeerName, error: RingError) -> bool {
-        self.refused.get(&teller) != Some(&error) && {
+        let is_new = self.refused.get(&teller) != Some(&error);
+        if is_new {
             self.refused.insert(teller, error);
-            true
         }
+        is_new
     }
 
     /// Notes that a peer has no ring: it will take ours.
@@ -215,7 +222,7 @@ impl Disputes {
         }
     }
 
-    /// Forgets what peers said that are gone; returns whether less is disputed.
+    /// Forgets the disputes of unreachable peers, and returns whether any contest ended.
     pub(super) fn forget_others(&mut self, known: &BTreeSet<PeerName>) -> bool {
         let before = self.contests.len();
         self.contests.retain(|teller, _| known.contains(teller));
@@ -224,8 +231,8 @@ impl Disputes {
         before != self.contests.len()
     }
 
-    /// Forgets contests of who has not come into reach for half a minute: a ring may come before the mesh knows its teller, and
-    /// after that has gone. Returns whether there were any.
+    /// Forgets the contests of peers that have not become reachable within half a minute, and returns whether there
+    /// were any. A ring may arrive before the mesh knows its sender, or after the sender has gone.
     pub(super) fn forget_unreached(&mut self, known: &BTreeSet<PeerName>) -> bool {
         let before = self.contests.len();
         self.contests
@@ -248,9 +255,12 @@ impl Disputes {
         for former in gone {
             self.absent.entry(former).or_insert(now);
         }
-        let (before, absent) = (self.fence.len(), &self.absent);
+
+        let before = self.fence.len();
+        let absent = &self.absent;
         let is_kept = |former: &PeerName| absent.get(former).is_none_or(|at| now < *at + ABANDONED);
         self.fence.retain(|(_, former)| is_kept(former));
+
         let is_less = self.fence.len() < before;
         if is_less {
             tracing::debug!("who owns nothing and is gone is not awaited any more");
@@ -258,14 +268,15 @@ impl Disputes {
         is_less
     }
 
-    /// Ranges that are ours no more need no fence; returns whether there were any. If they are again, we did not take them.
+    /// Removes a range that we no longer own from the fence, and returns whether any of it was fenced. If it returns to
+    /// us later, it does not count as taken over.
     pub(super) fn lose(&mut self, lost: Range) -> bool {
         let taken = self.taken.iter().flat_map(|range| without(*range, lost));
         self.taken = taken.collect();
         self.open_where(|range, _| range.overlaps(lost).then_some(lost))
     }
 
-    /// Nobody awaits the word of a peer that was removed.
+    /// Stops waiting for confirmation from a peer that was removed.
     pub(super) fn removed(&mut self, peer: PeerName) {
         let before = self.fence.len();
         self.fence.retain(|(_, former)| *former != peer);
@@ -274,27 +285,30 @@ impl Disputes {
         }
     }
 
-    /// Opens the fence where its former owner says as well that the range is ours, and knows since when; returns
-    /// whether there was any. Whoever goes on not to know that refuses our ring, as a Weave Net peer may, and nobody
-    /// tells it of gifts either.
+    /// Opens the fence where the former owner's ring assigns the range to us and knows its generation, and returns
+    /// whether anything was opened. A peer that never learns the generation is rejecting our ring, as a Weave Net peer
+    /// may, and then hears of no donations either.
     pub(super) fn consent(&mut self, former: PeerName, ours: &Ring, theirs: &Ring) -> bool {
         let [all, known] = ours.agreed_by(theirs);
         let is_patient = self
             .behind
             .get(&former)
             .is_none_or(|rounds| *rounds <= ASKED_MAX);
+
         let mut any = false;
         for range in if is_patient { &known } else { &all } {
             any |= self.open_where(|fenced, owner| {
                 (owner == former && fenced.overlaps(*range)).then_some(*range)
             });
         }
+
         if any {
             tracing::trace!(%former, "who was awaited agrees");
         }
         if any && !is_patient {
             tracing::debug!("who never takes our ring is not awaited any more");
         }
+
         if all.iter().any(|range| self.awaits(former, *range)) {
             self.behind.entry(former).or_default();
         } else {
@@ -303,14 +317,15 @@ impl Disputes {
         any
     }
 
-    /// These ranges are not used until a peer agrees, which it is asked for anew.
+    /// Fences these ranges until the witness confirms them, and restarts asking it.
     pub(super) fn await_word(&mut self, witness: PeerName, ranges: &[Range]) {
         let held = ranges.iter().map(|range| (*range, witness));
         self.fence.extend(held);
         self.asked.remove(&witness);
     }
 
-    /// Who is awaited and comes into reach was silent because it was away. One that only flaps is not waited for without end.
+    /// Restarts the timeout of awaited peers that have become reachable, as they could not answer before. This is
+    /// limited, so that a flapping peer is not awaited for ever.
     pub(super) fn be_patient_with(&mut self, newcomers: &[PeerName]) {
         for newcomer in newcomers {
             let Some(rounds) = self.asked.get_mut(newcomer) else {
@@ -319,20 +334,24 @@ impl Disputes {
             let returns = self.returns.entry(*newcomer).or_default();
             if *returns < RETURNS_MAX {
                 tracing::debug!("who is awaited is back, and has its time again");
-                (*returns, *rounds) = (*returns + 1, 0);
+                *returns += 1;
+                *rounds = 0;
             }
         }
     }
 
-    /// Who comes into reach while ranges of unknown history are held may have been given some of them, as well as who was there
-    /// before. Owners are waited for wherever they are.
+    /// Also waits for newly reachable peers to confirm the held ranges of unknown history, because they too may have
+    /// received parts of them. Owners are already awaited, reachable or not.
     pub(super) fn await_newcomers(&mut self, newcomers: &[PeerName], ring: &Ring) {
         if self.unknown.is_empty() {
             return;
         }
-        let (unknown, owners) = (merge_ranges(self.unknown.clone()), ring.owners());
+
+        let unknown = merge_ranges(self.unknown.clone());
+        let owners = ring.owners();
         let mut held = self.unconfirmed();
         held.retain(|range| overlaps_any(&unknown, *range));
+
         for &newcomer in newcomers.iter().filter(|peer| !owners.contains(peer)) {
             let awaited = self.fence.iter().filter(|(_, former)| *former == newcomer);
             let awaited = merge_ranges(awaited.map(|(range, _)| *range).collect());
@@ -345,7 +364,7 @@ impl Disputes {
         }
     }
 
-    /// A tick has passed. Patience is counted in these alone, however often somebody is asked.
+    /// Counts a tick. Timeouts are counted only in ticks, however often a peer is asked.
     pub(super) fn next_round(&mut self) {
         let told = self.contests.values_mut().map(|told| &mut told.rounds);
         let awaited = self.asked.values_mut().chain(self.behind.values_mut());
@@ -354,8 +373,8 @@ impl Disputes {
         }
     }
 
-    /// Those whose word is awaited are about to be asked. Nobody awaits the word of who
-    /// owns nothing and never answers: it has no part in allocation. Returns whether less is fenced.
+    /// Prepares to ask the awaited peers again, and returns whether the fence shrank. A peer that owns nothing and
+    /// never answers takes no part in allocation, and is no longer awaited.
     pub(super) fn ask_again(&mut self, owners: &BTreeSet<PeerName>) -> bool {
         let before = self.fence.len();
         let formers: BTreeSet<PeerName> = self.fence.iter().map(|(_, former)| *former).collect();
@@ -365,9 +384,11 @@ impl Disputes {
         }
         self.behind.retain(|peer, _| self.asked.contains_key(peer));
         self.returns.retain(|peer, _| self.asked.contains_key(peer));
+
         let asked = &self.asked;
         self.fence
             .retain(|(_, former)| asked[former] <= ASKED_MAX || owners.contains(former));
+
         let is_less = self.fence.len() < before;
         if is_less {
             tracing::debug!("who owns nothing and is silent is not awaited any more");
@@ -375,22 +396,25 @@ impl Disputes {
         is_less
     }
 
-    /// Those whose word is awaited about something we took over and who may not know of it: they are
-    /// asked for the first time, or told a ring without it.
+    /// Returns the peers that must confirm a takeover of ours and may not know of it: they are being asked for the
+    /// first time, or have sent a ring without it.
     pub(super) fn witnesses(&self) -> BTreeSet<PeerName> {
         let is_taken = |range: Range| self.taken.iter().any(|taken| taken.overlaps(range));
-        let unaware = self.fence.iter().filter(|(_, w)| self.asked[w] == 1);
+        let unaware = self
+            .fence
+            .iter()
+            .filter(|(_, witness)| self.asked[witness] == 1);
         let about_taken = unaware.filter(|(range, _)| is_taken(*range));
         about_taken.map(|(_, witness)| *witness).collect()
     }
 
-    /// Somebody's ring came.
+    /// Records that a peer's ring has arrived.
     pub(super) fn answered(&mut self, peer: PeerName) {
         self.asked.remove(&peer);
         self.returns.remove(&peer);
     }
 
-    /// Whether the word of a former owner is awaited about part of a range.
+    /// Returns whether a former owner has yet to confirm part of a range.
     pub(super) fn awaits(&self, former: PeerName, range: Range) -> bool {
         let mut fence = self.fence.iter();
         fence.any(|(fenced, owner)| *owner == former && fenced.overlaps(range))
@@ -426,7 +450,7 @@ impl Disputes {
         .collect()
     }
 
-    /// Peers whose ring is none of ours, and why.
+    /// The peers whose ring is incompatible with ours, each with the reason.
     pub(super) const fn refused(&self) -> &BTreeMap<PeerName, RingError> {
         &self.refused
     }

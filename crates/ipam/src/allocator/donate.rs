@@ -1,4 +1,4 @@
-//! Giving space to a peer that asks for it (docs/protocol/ipam.md 3), unless it has enough.
+//! Donates space to a peer that asks for it (docs/protocol/ipam.md 3), unless it has enough.
 
 use std::time::Instant;
 
@@ -11,20 +11,23 @@ use crate::IpamOutput;
 use crate::address::Subnet;
 use crate::ring::Ring;
 
+/// The addresses of a subnet that no host can use: the first and the last.
+const RESERVED_PER_SUBNET: u32 = 2;
+
 impl Ipam {
     /// Answers a request for space: with a part of ours, with a denial, or later.
     pub(super) fn donate(&mut self, to: PeerName, range: Range, now: Instant) {
         self.consider(to, &[range], false, now);
     }
 
-    /// A peer told what it has: what it asked for is decided by that.
+    /// Decides a peer's pending requests, now that its ring shows how much it has free.
     pub(super) fn donate_to_teller(&mut self, to: PeerName, now: Instant) {
         let ranges = self.askers.take_questioned(to);
         self.consider(to, &ranges, true, now);
     }
 
-    /// A peer told that it may not use what it has free in a range: what it asked for there is not
-    /// refused for that.
+    /// Handles a peer's notice that it may not use its free addresses in a range. They are then no reason to refuse its
+    /// requests for that range.
     pub(super) fn donate_to_holder(&mut self, to: PeerName, range: Range, now: Instant) {
         self.askers.holds(to, range, now);
         self.donate_to_teller(to, now);
@@ -52,6 +55,7 @@ impl Ipam {
             debug!(%to, "its ring is another: it would not hear of what we gave it");
             return ranges.iter().for_each(|range| self.deny(to, *range));
         }
+
         self.serve_prior_rights();
         let mut donation = self.askers.donation(to, now);
         let mut owned_before = None;
@@ -80,6 +84,7 @@ impl Ipam {
                 self.askers.gives(&mut donation, to, range, block, now);
             }
         }
+
         if let Some(owned) = owned_before {
             let owned = self.askers.owned_before(to, owned, now);
             self.watch_hoarder(to, owned);
@@ -92,8 +97,8 @@ impl Ipam {
         }
     }
 
-    /// Asks a peer that seems to have enough what it has, and lets its request wait: it may have used up
-    /// what it had since we heard of it.
+    /// Asks a peer that seems to have enough for its ring, and lets its request wait. It may have used up its addresses
+    /// since we last heard from it.
     fn question(&mut self, to: PeerName, range: Range, now: Instant) {
         self.askers.wait(to, range, now);
         if self.askers.question(to, now) {
@@ -101,8 +106,8 @@ impl Ipam {
         }
     }
 
-    /// Gives addresses that were held back to those who asked for them meanwhile, before anybody else gets them: who asks for
-    /// just one has it in use, as a rule.
+    /// Donates addresses that are no longer held back to the peers that asked for them meanwhile, before anyone else
+    /// gets them. A peer that asks for a single address usually has it in use.
     pub(super) fn donate_claimed(&mut self, now: Instant) {
         let space = &self.space;
         let claims = self
@@ -111,20 +116,19 @@ impl Ipam {
         for (to, ranges) in claims {
             if self.mesh.known.contains(&to) {
                 debug!(%to, "who asked for an address that was held comes first");
-                // In a second they would be somebody else's.
+                // Skip the pause, during which the addresses would go to someone else.
                 self.askers.end_pause(to);
                 self.consider(to, &ranges, true, now);
             }
         }
     }
 
-    /// Says that there is nothing for a peer, unless our ring tells it better whom to ask, or what it asks for is held back
-    /// for now.
+    /// Sends a denial, unless our ring shows the peer whom to ask instead, or the range is only held back for now.
     fn refuse(&mut self, to: PeerName, range: Range, now: Instant) {
         let address = range.start;
         if range.size() == 1 && self.is_unused_of_ours(address) {
-            let mut ours = self.queues.claims.iter();
-            if !ours.any(|claim| claim.what.cidr.address().to_bits() == address) {
+            let mut own_claims = self.queues.claims.iter();
+            if !own_claims.any(|claim| claim.request.cidr.address().to_bits() == address) {
                 self.askers.claim(to, address, now);
             }
         } else if !self.disputes.awaits(to, range) && !self.is_better_asked_elsewhere(range) {
@@ -137,8 +141,8 @@ impl Ipam {
         self.effect(IpamOutput::Unicast { to, payload });
     }
 
-    /// Whether more than half of what a peer owns in a range is free, by its own entries. Who needs
-    /// an address there has none.
+    /// Returns whether a peer's entries report more than half of its addresses in a range as free. A peer that really
+    /// needs an address there has none free.
     fn has_enough(&self, peer: PeerName, range: Range) -> bool {
         let subnet = range.as_cidr().and_then(|cidr| Subnet::new(cidr).ok());
         let hosts = subnet.map_or(range, Subnet::host_range);
@@ -146,13 +150,14 @@ impl Ipam {
         part.is_some_and(|part| 2 * part.free > part.size)
     }
 
-    /// Tells the operator of a peer that owned `before` addresses a minute ago and got half of all
-    /// since, from us or others.
+    /// Warns the operator if a peer that owned `before` addresses a minute ago has since received half of all
+    /// addresses, from us or others.
     fn watch_hoarder(&mut self, peer: PeerName, before: u64) {
         let half = self.config.universe.size() / 2;
         let ring = &self.ring;
         let hoarders = &mut self.askers.hoarders;
         hoarders.retain(|peer| owned_by(ring, *peer) >= half);
+
         let owned = owned_by(ring, peer);
         if owned > before + half && hoarders.insert(peer) {
             let peer = self.label(peer);
@@ -163,22 +168,24 @@ impl Ipam {
         }
     }
 
-    /// What of a range to give from, if anything is free there. The first and the last address of a
-    /// subnet serve nobody who allocates in it: where little is left they are kept, or two who wait
-    /// would hand them back and forth for ever.
+    /// Returns the part of a range to donate from, if anything is free there. The first and last address of a subnet
+    /// cannot be allocated in it. They are kept when little else is left, or two waiting peers would pass them back and
+    /// forth for ever.
     fn useful_part(&self, range: Range) -> Option<Range> {
         let wanted = range.intersection(self.config.universe.range())?;
         let largest = self.space.largest_free_block(wanted)?;
         let subnet = range.as_cidr().and_then(|cidr| Subnet::new(cidr).ok());
         let useful = match subnet {
-            Some(subnet) if largest.size() <= 2 => wanted.intersection(subnet.host_range()),
+            Some(subnet) if largest.size() <= RESERVED_PER_SUBNET => {
+                wanted.intersection(subnet.host_range())
+            }
             Some(_) | None => Some(wanted),
         };
         useful.filter(|useful| self.space.largest_free_block(*useful).is_some())
     }
 
-    /// Whether somebody asks for one address that is not ours: our ring tells whose it is, and a
-    /// denial would end a claim the owner may grant.
+    /// Returns whether the request is for a single address that another peer owns. Our ring shows the owner, and a
+    /// denial would end a claim that the owner may grant.
     fn is_better_asked_elsewhere(&self, range: Range) -> bool {
         let is_one = range.size() == 1;
         let owner = self.ring.owner(range.start);

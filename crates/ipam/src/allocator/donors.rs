@@ -1,11 +1,11 @@
-//! Whom we asked for space lately (docs/protocol/ipam.md 2.3).
+//! Tracks the peers that we recently asked for space (docs/protocol/ipam.md 2.3).
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use wire::{PeerName, Range};
 
-/// After which silence another peer is asked for space.
+/// How long we wait for an answer before we ask another peer for space.
 const ANSWER: Duration = Duration::from_secs(1);
 /// How long space from a peer counts as an answer to our request.
 const MEMORY: Duration = Duration::from_secs(30);
@@ -78,12 +78,12 @@ impl Donors {
         asked.any(|ask| ask.range.encloses(range))
     }
 
-    /// A peer told its ring.
+    /// Records that a peer's ring has arrived.
     pub(super) fn heard(&mut self, teller: PeerName) {
         self.asks.retain(|ask| ask.to != teller || !ask.is_question);
     }
 
-    /// Space came: whoever was asked for some of it may be asked for more.
+    /// Closes the requests that a donation overlaps, so that their donors may be asked for more.
     pub(super) fn close_overlapping(&mut self, range: Range) {
         for ask in &mut self.asks {
             ask.is_open &= !ask.range.overlaps(range);

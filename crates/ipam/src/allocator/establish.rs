@@ -1,4 +1,4 @@
-//! How a ring comes into being (docs/protocol/ipam.md 4).
+//! Creates the first ring (docs/protocol/ipam.md 4).
 
 use std::collections::BTreeMap;
 
@@ -23,12 +23,13 @@ impl Ipam {
         }
     }
 
-    /// Somebody needs a ring. Does nothing if there is one or it is awaited already.
+    /// Starts to obtain a ring. Does nothing if there is one or it is already awaited.
     pub(super) fn establish(&mut self) {
         let is_barred = self.event.is_leaving || self.event.namesake.is_some();
         if !self.ring.is_empty() || self.election.is_awaiting || is_barred {
             return;
         }
+
         self.election.is_awaiting = true;
         if self.is_elector() && !self.election.is_quorum_fixed {
             let quorum = self.cluster_size() / 2 + 1;
@@ -38,10 +39,11 @@ impl Ipam {
             self.paxos().set_quorum(quorum);
             self.election.is_quorum_fixed = true;
         }
+
         self.propose();
     }
 
-    /// Calls another ballot if one is awaited; an observer asks again.
+    /// Starts another ballot if a ring is still awaited. An observer asks for the ring again.
     pub(super) fn propose_again(&mut self) {
         if self.election.is_awaiting && self.ring.is_empty() && self.event.namesake.is_none() {
             self.propose();
@@ -62,6 +64,7 @@ impl Ipam {
         if !self.is_elector() || received.is_empty() || is_barred {
             return;
         }
+
         if !self.paxos().update(received) {
             return;
         }
@@ -71,8 +74,8 @@ impl Ipam {
         self.conclude();
     }
 
-    /// Divides the ring if it was chosen among whom. Not before our own quorum is settled: until
-    /// then nobody here needs one, and whoever does sends us theirs.
+    /// Divides the ring if there is consensus on the seed peers. This waits until our own quorum is fixed: until then
+    /// no local request needs a ring, and a peer that needs one sends us its own.
     fn conclude(&mut self) {
         if !self.election.is_quorum_fixed {
             return;
@@ -100,11 +103,13 @@ impl Ipam {
         if peers.is_empty() || !self.ring.is_empty() {
             return;
         }
+
         self.ring.claim_for_peers(peers);
         for range in self.ring.owned_ranges(self.config.name) {
             self.space.own(range);
         }
-        // Whoever needs the ring may get an address of it at once.
+
+        // A request that waits for the ring may be allocated an address at once.
         self.recover_owned();
         self.ring_changed();
         self.effect(IpamOutput::Broadcast);

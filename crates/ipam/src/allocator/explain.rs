@@ -37,8 +37,13 @@ impl Ipam {
             known_nodes,
             quorum,
         };
-        let claims = self.queues.claims.iter().map(|waiting| &waiting.what);
-        let allocations = self.queues.allocations.iter().map(|waiting| &waiting.what);
+        let claims = self.queues.claims.iter().map(|waiting| &waiting.request);
+        let allocations = self
+            .queues
+            .allocations
+            .iter()
+            .map(|waiting| &waiting.request);
+
         IpamSnapshot {
             us: self.config.name,
             universe: self.config.universe,
@@ -47,8 +52,12 @@ impl Ipam {
             shares: self.shares(),
             nicknames: Arc::clone(&self.mesh.nicknames),
             election: self.election.is_awaiting.then_some(election),
-            pending_claims: claims.map(|c| (c.ident.clone(), c.cidr)).collect(),
-            pending_allocates: allocations.map(|a| (a.ident.clone(), a.subnet)).collect(),
+            pending_claims: claims
+                .map(|claim| (claim.ident.clone(), claim.cidr))
+                .collect(),
+            pending_allocates: allocations
+                .map(|allocation| (allocation.ident.clone(), allocation.subnet))
+                .collect(),
             contested: self.disputes.contested(),
             unconfirmed: self.disputes.unconfirmed(),
             displaced: self.displaced.status(),
@@ -102,8 +111,9 @@ impl Ipam {
         if let Some(namesake) = &self.event.namesake {
             return NoRing::NameTaken(namesake.clone()).into();
         }
+
         let (nodes, quorum) = self.election.census();
-        // Too few are too few whatever they manage.
+        // If too few peers are reachable for a quorum, that is the reason, whichever range they manage.
         if self.mesh.known.len() >= quorum
             && let Some(refusal) = self.other_range(|_| true)
         {
@@ -112,6 +122,7 @@ impl Ipam {
         if !self.is_elector() {
             return NoRing::Observer.into();
         }
+
         let reason = NoRing::NoMajority {
             known: nodes.max(1),
             size: self.cluster_size().max(quorum),
@@ -121,20 +132,24 @@ impl Ipam {
     }
 
     /// Why an address is not given out.
-    pub(super) fn allocation_reason(&self, what: &Allocation) -> Refusal {
+    pub(super) fn allocation_reason(&self, allocation: &Allocation) -> Refusal {
         if self.ring.is_empty() {
             return self.no_ring_reason();
         }
-        let (subnet, us) = (what.subnet, self.config.name);
+
+        let subnet = allocation.subnet;
+        let us = self.config.name;
         let universe = self.config.universe.range();
         let Some(wanted) = subnet.host_range().intersection(universe) else {
             return Refusal::NotManaged { subnet };
         };
+
         let owners = self.free_by_owner(wanted);
         let has_free = owners.get(&us).is_some_and(|owner| owner.free > 0);
         if let Some(dispute) = self.disputed_in(wanted).filter(|_| has_free) {
             return dispute.into();
         }
+
         let others = owners
             .iter()
             .filter(|(peer, owner)| **peer != us && owner.free > 0);
@@ -153,11 +168,14 @@ impl Ipam {
             let peers = unreachable;
             return Refusal::PeersUnreachable { subnet, peers };
         }
+
         let owned = owners.iter();
         Refusal::Exhausted {
             subnet,
             used: owners.values().map(|owner| owner.size - owner.free).sum(),
-            owners: owned.map(|(peer, o)| self.share(*peer, o.size)).collect(),
+            owners: owned
+                .map(|(peer, owner)| self.share(*peer, owner.size))
+                .collect(),
         }
     }
 
@@ -177,6 +195,7 @@ impl Ipam {
             let Some(inside) = range.intersection(wanted) else {
                 continue;
             };
+
             let found = entries.binary_search_by_key(&range.start, |entry| entry.token);
             let reported = found.map_or(last, |index| entries[index].free);
             // Addresses of the entry outside of what is wanted are counted as free first: the
@@ -187,6 +206,7 @@ impl Ipam {
             } else {
                 reported.saturating_sub(outside).min(inside.size())
             };
+
             let share = owners.entry(peer).or_default();
             share.size += u64::from(inside.size());
             share.free += u64::from(free);

@@ -1,4 +1,4 @@
-//! What others say about the ring, and what we say (docs/protocol/ipam.md 2.2 and 9).
+//! Receives and sends gossip about the ring (docs/protocol/ipam.md 2.2 and 9).
 
 use std::cell::LazyCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,18 +17,18 @@ use crate::address::{merge_ranges, overlaps_any};
 use crate::ring::RingError;
 use crate::ring::{Contest, Entry, Gain, Merged, Ring};
 
-/// Most nicknames kept, of whomever.
+/// The limit on stored nicknames.
 const NICKNAMES_MAX: usize = 16 * 1024;
 /// Most bytes of a nickname that are kept.
 const NICKNAME_MAX: usize = 256;
 /// Most peers that are owed our ring.
 const OWED_MAX: usize = 64;
-/// How often a ring is merged again after we yielded to it. Each round gives up whole entries.
+/// The limit on how often a ring is merged again after we yielded to it. Each round gives up whole entries.
 const YIELDS_MAX: usize = 8;
 
 impl Ipam {
-    /// What we say periodically and in broadcasts on [`crate::CHANNEL`]. Take all outputs first:
-    /// it tells only what is durable by then, and nothing while rows cannot be written.
+    /// Returns the state for periodic gossip and broadcasts on [`crate::CHANNEL`]. Drain all outputs first, so that the
+    /// state is durable. Returns `None` while rows cannot be written.
     pub fn gossip_state(&self) -> Option<Vec<u8>> {
         (!self.is_unsaved()).then(|| encode_state(&self.state()))
     }
@@ -55,6 +55,7 @@ impl Ipam {
         if sender == self.config.name {
             return debug!("ignoring gossip of our own name");
         }
+
         if !matches!(delivery, Delivery::Unicast(_)) {
             match decode_state(payload) {
                 Ok(state) => self.receive_state(delivery, state, now),
@@ -62,6 +63,7 @@ impl Ipam {
             }
             return;
         }
+
         match Unicast::decode(payload) {
             Ok(Unicast::SpaceRequest(range)) => self.donate(sender, range, now),
             Ok(Unicast::RingUpdate(state)) => self.receive_state(delivery, state, now),
@@ -83,7 +85,7 @@ impl Ipam {
             let Some(teller) = self.teller(delivery, &theirs) else {
                 return debug!(%sender, peer = %theirs.peer, "ignoring the ring of an unknown peer");
             };
-            // What is passed on unread is not the word of who passes it on.
+            // If the sender only relayed this state, the used addresses are not its own.
             let used = if theirs.peer == teller {
                 &state.used[..]
             } else {
@@ -114,8 +116,8 @@ impl Ipam {
         }
     }
 
-    /// Whose word a ring is. Whoever passes a broadcast on puts its own ring in place of the one
-    /// it got, so there the ring itself must tell.
+    /// Returns the peer whose view a received ring is. A peer that relays a broadcast replaces the ring with its own,
+    /// so for a broadcast the name in the ring decides.
     fn teller(&self, delivery: Delivery, theirs: &wire::ipam::Ring) -> Option<PeerName> {
         let sender = delivery.sender();
         if !matches!(delivery, Delivery::Broadcast(_)) || theirs.peer == sender {
@@ -129,7 +131,8 @@ impl Ipam {
         for (peer, nickname) in nicknames {
             let is_full = self.mesh.nicknames.len() >= NICKNAMES_MAX;
             let known = self.mesh.nicknames.get(&peer);
-            let (is_known, is_news) = (known.is_some(), known != Some(&nickname));
+            let is_known = known.is_some();
+            let is_news = known != Some(&nickname);
             let is_us = peer == self.config.name;
             let fits = nickname.len() <= NICKNAME_MAX && (is_known || !is_full);
             if !is_us && is_news && fits {
@@ -172,7 +175,7 @@ impl Ipam {
         }
     }
 
-    /// Sends our ring to those who can be reached by now.
+    /// Sends our ring to the peers that are owed it and have become reachable.
     fn settle_owed(&mut self) {
         let owed = std::mem::take(&mut self.mesh.owed);
         for to in owed {
@@ -184,9 +187,9 @@ impl Ipam {
         }
     }
 
-    /// Asks for their rings those whose word about fenced ranges we lack, and those who told us of contested ones, as
-    /// they may say otherwise by now. Who is to agree to a takeover is told
-    /// of it first, by the same way: a broadcast may come later than the question.
+    /// Requests the rings of the peers that have not confirmed fenced ranges, and of those that contested ranges, which
+    /// may have changed their view. A witness of a takeover is first sent our ring by unicast, because a broadcast
+    /// could arrive after the request.
     pub(super) fn ask_about_disputes(&mut self) {
         let is_less = self.disputes.forget_unreached(&self.mesh.known);
         if self.disputes.ask_again(&self.ring.owners()) || is_less {
@@ -195,6 +198,7 @@ impl Ipam {
         if !self.disputes.possible_rivals.is_empty() && !self.may_have_rival() {
             self.disputes.possible_rivals.clear();
         }
+
         let witnesses = self.disputes.witnesses();
         let news = (!witnesses.is_empty()).then(|| self.ring_update());
         let mut disputants = self.disputes.disputants();
@@ -207,8 +211,8 @@ impl Ipam {
         }
     }
 
-    /// Merges a ring, and works out what came of it. `used`: what its teller has in use of other peers' ranges; `cuts`: what
-    /// came with it of [unsettled](super::unsettled) ones.
+    /// Merges a received ring and handles the consequences. `used` lists the addresses that its sender uses in other
+    /// peers' ranges, and `cuts` the [unsettled](super::unsettled) cuts that came with it.
     fn receive_ring(
         &mut self,
         teller: PeerName,
@@ -217,17 +221,21 @@ impl Ipam {
         now: Instant,
     ) -> Result<(), RingError> {
         self.disputes.possible_rivals.remove(&teller);
-        // Rings of different ranges have different seeds too, mostly: the range says more.
+        // Check the range first: such rings usually differ in their seeds too, but the range is the more useful error.
         self.check_range(teller, Range::new(theirs.start, theirs.end))?;
-        let (had_none, was_electing) = (self.ring.is_empty(), self.is_electing());
-        // The merge forgets those of whom others only speak.
+
+        let had_none = self.ring.is_empty();
+        let was_electing = self.is_electing();
+        // Collect these now, because the merge forgets peers that we know only from gossip.
         let is_blank = had_none || self.disputes.remembers_nothing();
         let others = if is_blank {
             self.everybody()
         } else {
             BTreeSet::new()
         };
-        let (mut unaware, mut has_overruled) = (BTreeSet::new(), false);
+
+        let mut unaware = BTreeSet::new();
+        let mut has_overruled = false;
         for _ in 0..YIELDS_MAX {
             let before = self.ring.clone();
             let space = &self.space;
@@ -243,9 +251,11 @@ impl Ipam {
                 self.ring
                     .recall(&before, &theirs.entries, &self.disputes.forgotten());
             }
+
             let is_fence_new = self.hear_cuts(teller, theirs, cuts, &merged, &mut unaware);
             self.merged(teller, &merged, &before, is_fence_new, now);
             has_overruled |= merged.has_overruled;
+
             if had_none {
                 self.mistrust_first_ring(was_electing, teller, &merged, &others);
             } else if self.disputes.remembers_nothing() {
@@ -254,20 +264,24 @@ impl Ipam {
             if !merged.gained.is_empty() {
                 self.mistrust_returned(teller, &before);
             }
-            // Before this ring ends a contest or opens a fence.
+
+            // Reserve the sender's addresses before this ring ends a contest or opens a fence.
             let kept = self.occupants.len();
             self.keep_for_user(teller, used);
             if self.occupants.len() > kept {
                 debug!(%teller, "a ring names held addresses that its teller uses");
             }
+
             if self.yield_to(theirs, &merged.contests, now) {
                 continue;
             }
             self.note_contests(teller, theirs, merged.contests);
             break;
         }
+
         self.hear_consent(teller, theirs);
-        // Only now: a ring that is sent reports free addresses, which it must not of what this one has frozen.
+        // This comes last because sending our ring reports free counts, which must not happen for entries that the
+        // received ring has just frozen.
         self.hasten_settling(unaware, has_overruled);
         if self.disputes.remembers_nothing() {
             self.may_ask_for_space(teller);
@@ -275,7 +289,8 @@ impl Ipam {
         Ok(())
     }
 
-    /// Replaces what a teller disputes by what the merge of its ring found, and by what it took over as well as we did.
+    /// Replaces the contests recorded for a peer by those that the merge found, plus the ranges that both it and we
+    /// took over.
     fn note_contests(
         &mut self,
         teller: PeerName,
@@ -285,6 +300,7 @@ impl Ipam {
         for contest in &contests {
             debug!(%teller, text = contest.text, "contest");
         }
+
         let rivalled = self.rivalled(teller, theirs, &contests);
         let is_rival = !rivalled.is_empty();
         if self.disputes.tell(teller, [contests, rivalled].concat()) {
@@ -298,9 +314,10 @@ impl Ipam {
         }
     }
 
-    /// Who took over the same as we did, out of our reach, may be giving it out until it hears that our word stands. An entry
-    /// of which we still hold something back is contested so long, unless the merge `found` it to be already, or the rival is
-    /// a witness, whose word settles it.
+    /// Returns contests for the ranges that both we and this peer took over while it was unreachable. It may allocate
+    /// from them until it hears that our entry wins. So an entry of which we still hold something back stays contested
+    /// until then, unless the merge already `found` a contest, or the rival is a witness, whose confirmation settles
+    /// it.
     fn rivalled(
         &self,
         teller: PeerName,
@@ -313,12 +330,15 @@ impl Ipam {
         let held = self.disputes.blocked();
         let found = merge_ranges(found.iter().map(|contest| contest.range).collect());
         let mut rivalled = self.ring.rivalled_by(teller, &theirs.entries);
-        rivalled.retain(|it| overlaps_any(&held, it.range) && !overlaps_any(&found, it.range));
-        rivalled.retain(|it| !self.disputes.awaits(teller, it.range));
+        rivalled.retain(|contest| {
+            overlaps_any(&held, contest.range) && !overlaps_any(&found, contest.range)
+        });
+        rivalled.retain(|contest| !self.disputes.awaits(teller, contest.range));
         rivalled
     }
 
-    /// All others there may be: owners, those in reach, and those of whom others speak, as the mesh may be a moment behind.
+    /// Returns all other peers that may exist: owners, reachable peers, and peers known only from gossip, because the
+    /// mesh may lag behind.
     fn everybody(&self) -> BTreeSet<PeerName> {
         let mut all = self.ring.owners();
         all.extend(self.mesh.known.iter());
@@ -327,14 +347,18 @@ impl Ipam {
         all
     }
 
-    /// A peer told its ring: whoever waits for that may ask it for space.
+    /// Records that a peer has sent its ring, so that requests that waited for it may ask the peer for space.
     fn may_ask_for_space(&mut self, teller: PeerName) {
         self.donors.heard(teller);
         let mut awaited = self.ring.owners();
         awaited.extend(self.mesh.known.iter());
         awaited.remove(&self.config.name);
         if self.disputes.hear(teller, awaited) {
-            let claims = self.queues.claims.iter_mut().map(|claim| &mut claim.what);
+            let claims = self
+                .queues
+                .claims
+                .iter_mut()
+                .map(|claim| &mut claim.request);
             for claim in claims.filter(|claim| claim.asked == Some(teller)) {
                 claim.asked = None;
             }
@@ -342,7 +366,7 @@ impl Ipam {
         }
     }
 
-    /// Takes what a merge gave and lets go of what it took; `before`: our ring until then.
+    /// Applies the ranges that a merge gained and lost to the space. `before` is our ring before the merge.
     fn merged(
         &mut self,
         teller: PeerName,
@@ -355,17 +379,22 @@ impl Ipam {
             self.space.disown(*lost);
             is_fence_new |= self.disputes.lose(*lost);
         }
+
         let owners = LazyCell::new(|| self.ring.owners());
         for gain in &merged.gained {
             self.space.own(gain.range);
             self.donors.close_overlapping(gain.range);
-            // Its owner took it over or began it anew since, perhaps without hearing that it had been given to us.
+
+            // The owner has since taken the range over or renewed it, perhaps without hearing that it had been donated
+            // to us.
             let start = gain.range.start;
             let is_old = self.ring.generation(start) < before.generation(start);
             if is_old {
                 debug!(range = %gain.range, "a gift of an earlier generation");
             }
-            // A taker may have agreed to a cut of ours that we have passed on since. Its receiver was not removed if it owns more.
+
+            // The peer that ran `rmpeer` may have accepted a cut of ours that we have since donated. The recipient was
+            // not removed if it owns other ranges.
             let is_later = self.ring.generation(start) > before.generation(start);
             let is_there = |former: &PeerName| {
                 self.mesh.known.contains(former) || is_later && owners.contains(former)
@@ -380,6 +409,7 @@ impl Ipam {
                 is_fence_new = true;
             }
         }
+
         if is_fence_new {
             self.after_blocking_changed();
         }
@@ -389,7 +419,8 @@ impl Ipam {
         }
     }
 
-    /// Holds [what came back](Ring::returned_since) until all in reach agree. Anybody may use it by now, the teller too.
+    /// Holds back [ranges that returned to us](Ring::returned_since) until all reachable peers confirm them. Any peer
+    /// may be using them by now, including the sender.
     fn mistrust_returned(&mut self, teller: PeerName, before: &Ring) {
         let mut returned = merge_ranges(self.ring.returned_since(before));
         let room = HELD_MAX.saturating_sub(self.disputes.fence.len());
@@ -402,15 +433,15 @@ impl Ipam {
         }
     }
 
-    /// Whether we take part in an election with others. A ring that is divided then has nothing of ours that
-    /// we could have given away.
+    /// Returns whether we take part in an election with other peers. If so, a newly divided ring has no range that we
+    /// could have donated earlier.
     fn is_electing(&self) -> bool {
         let paxos = self.election.paxos.as_ref();
         paxos.is_some_and(|paxos| paxos.ours().is_some() && paxos.known_nodes() > 1)
     }
 
-    /// Ranges of ours we know nothing about: our disk was lost, and this ring may be older than what we
-    /// gave away. So none of them is used until everybody agrees who may have been given a part.
+    /// Handles a first ring that assigns us ranges we have no record of: our disk was lost, and the ring may predate
+    /// donations that we made. The ranges stay unused until every possible recipient confirms them.
     fn mistrust_first_ring(
         &mut self,
         was_electing: bool,
@@ -422,18 +453,20 @@ impl Ipam {
         let entries = self.ring.entries().iter();
         let (ours, others_parts): (Vec<&Entry>, Vec<&Entry>) =
             entries.partition(|entry| entry.peer == us);
-        // A ring without us says by its other entries whether it was just divided.
+        // If we have no entries, those of other peers show whether the ring was just divided.
         let telling = if ours.is_empty() { others_parts } else { ours };
         if was_electing && telling.iter().all(|entry| entry.version == 0) {
             return;
         }
+
         self.disputes.remember_nothing();
         let gained = merged.gained.iter().map(|gain| gain.range);
         self.mistrust(gained, teller, others);
     }
 
-    /// The same of a later one: the first had come from somebody who did not know. What belonged to a peer by its own ring is
-    /// no surprise when it says otherwise now, or when we asked it for space.
+    /// Like [`Self::mistrust_first_ring`] for a later ring, as the sender of the first may have been out of date. A
+    /// range that a peer owned by its own ring is trusted if that peer now assigns it to us, or if we asked it for
+    /// space.
     fn mistrust_late_ring(
         &mut self,
         teller: PeerName,
@@ -453,7 +486,7 @@ impl Ipam {
         self.mistrust(strange.into_iter(), teller, others);
     }
 
-    /// Holds ranges back that others say are ours, of whose history we know nothing.
+    /// Holds back ranges that other peers assign to us and whose history we do not know.
     fn mistrust(
         &mut self,
         gained: impl Iterator<Item = Range>,
@@ -466,6 +499,7 @@ impl Ipam {
         self.disputes.unknown.extend(unknown);
         self.disputes.taken.extend(&gained);
         self.disputes.taken = merge_ranges(std::mem::take(&mut self.disputes.taken));
+
         if !gained.is_empty() {
             let mut witnesses = self.everybody();
             witnesses.extend(others);
@@ -474,8 +508,8 @@ impl Ipam {
         }
     }
 
-    /// Whether a range the teller says is ours may still be in use by its former owner. Whoever gives us something does not
-    /// know if somebody else has taken it over.
+    /// Returns whether a range that the sender assigns to us may still be in use by its former owner. A donor does not
+    /// know whether another peer has taken the range over.
     fn may_object(
         &self,
         (former, is_old): (PeerName, bool),
@@ -487,7 +521,7 @@ impl Ipam {
         former != teller && !is_answer
     }
 
-    /// A former owner whose own ring says that a range is ours opens our fence around it.
+    /// Opens the fence around each range that its former owner's own ring assigns to us.
     fn hear_consent(&mut self, teller: PeerName, theirs: &wire::ipam::Ring) {
         self.disputes.answered(teller);
         if !self
@@ -498,19 +532,21 @@ impl Ipam {
         {
             return;
         }
+
         let universe = self.config.universe.range();
         let entries = theirs.entries.clone();
         let Ok(theirs) = Ring::restore(universe, teller, entries, Vec::new()) else {
             return;
         };
+
         if self.disputes.consent(teller, &self.ring, &theirs) {
             self.after_blocking_changed();
         }
         self.hear_objection(&theirs);
     }
 
-    /// Who was out of reach may have taken over what we still hold back. Only its own ring says so, which gossip may not bring:
-    /// it is asked now, and in every round until it answers.
+    /// Asks newly reachable peers for their rings, now and in every round until they answer. They may have taken over
+    /// ranges that we still hold back. Only their own rings show that, and gossip may not deliver those.
     fn ask_possible_rivals(&mut self, newcomers: &[PeerName]) {
         if !self.may_have_rival() {
             return;
@@ -526,16 +562,18 @@ impl Ipam {
         self.ring.may_have_rival(&self.disputes.blocked())
     }
 
-    /// The mesh reaches others than before.
+    /// Handles a change in the set of reachable peers.
     pub(super) fn peers_changed(&mut self, known: BTreeMap<PeerName, String>, now: Instant) {
         let us = self.config.name;
         let mut names: BTreeSet<PeerName> = known.keys().copied().collect();
         names.insert(us);
         let new: Vec<PeerName> = names.difference(&self.mesh.known).copied().collect();
+
         let gone = self.mesh.known.iter().filter(|name| !names.contains(name));
         for gone in gone.copied().collect::<Vec<_>>() {
             self.event.should_retry |= self.donors.unreachable(gone, now);
         }
+
         self.mesh.known = Arc::new(names);
         self.learn_nicknames(known);
         self.prune_nicknames();
@@ -543,6 +581,7 @@ impl Ipam {
         if self.disputes.forget_others(&self.mesh.known) {
             self.after_blocking_changed();
         }
+
         if !new.is_empty() {
             self.disputes.be_patient_with(&new);
             self.disputes.await_newcomers(&new, &self.ring);
@@ -550,7 +589,7 @@ impl Ipam {
             self.settle_owed();
             self.donors.forgive();
             for claim in &mut self.queues.claims {
-                claim.what.asked = None;
+                claim.request.asked = None;
             }
             self.event.should_retry = true;
         }

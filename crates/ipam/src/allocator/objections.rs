@@ -1,9 +1,10 @@
-//! Former owners that say that a range we hold back is theirs still. They have it back: they never agreed, nothing of it
-//! was used here, and they may have addresses in use there.
+//! Objections: a former owner's ring says that it still owns a range that we hold back. It gets the range back, because
+//! it never agreed, none of the range was used here, and it may have addresses in use there.
 //!
-//! Who says so may know no better than we what others use there: it may be another taker, or have passed a part on since.
-//! If it has given way meanwhile it would use our gift at once. So it waits until all others who are awaited have agreed, or until it
-//! insists. An owner is awaited so long. Anybody else is not, so its objection *stands*: the range is its own the moment it is held no more.
+//! The objector may know no better than we do what other peers use there: it may have run `rmpeer` too, or have donated
+//! a part since. If it has yielded meanwhile, it would use our donation at once. So the objection waits until all other
+//! awaited peers have confirmed, or until the objector insists. An objector that owns a range is awaited for that long.
+//! Any other is not, so its objection *stands*: it gets the range as soon as that is no longer held back.
 
 use std::collections::BTreeMap;
 
@@ -20,27 +21,29 @@ use crate::ring::Ring;
 /// Most ranges of one objection that wait.
 const RANGES_MAX: usize = USED_MAX;
 
-/// One that waits for the word of others.
+/// An objection that waits for other peers to confirm.
 #[derive(Debug, Clone, Default)]
 struct Objection {
     /// Ascending.
     ranges: Vec<Range>,
     /// Whether its peer owned nothing by our ring.
     stands: bool,
-    /// Whether it is of the first generation, so perhaps a Weave Net peer's, which ends a link on which it is told our
-    /// ring.
+    /// Whether it is of the first generation, and so may come from a Weave Net peer. Such a peer closes a link on which
+    /// it receives our ring, and is therefore heard only seldom.
     may_be_seldom: bool,
-    /// Rounds in a row in which it was made, and answered with our ring; for one that may be seldom, all since the first.
+    /// The consecutive rounds in which it was made and answered with our ring. If `may_be_seldom`, all rounds since the
+    /// first.
     rounds: u32,
     is_of_this_round: bool,
 }
 
-/// Those that wait, by who made them. Each was awaited then, and goes when none of its ranges is held.
+/// The waiting objections, by objector. Each objector was awaited when it objected. An objection is dropped when none
+/// of its ranges is held back.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Objections(BTreeMap<PeerName, Objection>);
 
 impl Objections {
-    /// A tick has passed. Two words of a taker with silence between them are not insisting.
+    /// Counts a tick. Two objections with a silent round between them do not count as insisting.
     pub(super) fn next_round(&mut self) {
         for objection in self.0.values_mut() {
             let was_made = std::mem::take(&mut objection.is_of_this_round);
@@ -60,12 +63,13 @@ impl Objections {
 }
 
 impl Ipam {
-    /// Hears what a former owner's own ring says to be its own.
+    /// Handles the held-back ranges that a former owner's own ring assigns to that peer.
     pub(super) fn hear_objection(&mut self, theirs: &Ring) {
         let former = theirs.us();
         let (held, others) = self.held_for(former, &theirs.owned_ranges(former));
-        let is_early = |it: &Range| overlaps_any(&others, *it);
+        let is_early = |range: &Range| overlaps_any(&others, *range);
         let (early, mut due): (Vec<Range>, Vec<Range>) = held.into_iter().partition(is_early);
+
         if early.is_empty() {
             self.objections.forget(former);
         } else if self.insists(theirs, &early) {
@@ -82,27 +86,35 @@ impl Ipam {
         let former = theirs.us();
         debug!(%former, "a rival gets nothing that others have not agreed to");
         let contested = merge_ranges(self.disputes.contested_by_others(former).collect());
-        if ranges.iter().any(|it| overlaps_any(&contested, *it)) {
+        if ranges.iter().any(|range| overlaps_any(&contested, *range)) {
             debug!(%former, "what is objected to is contested by a third");
         }
-        if ranges.iter().any(|it| theirs.generation(it.start) == 0) {
+        if ranges
+            .iter()
+            .any(|range| theirs.generation(range.start) == 0)
+        {
             debug!(%former, "who objects may have passed it on");
         }
     }
 
-    /// Notes an objection that waits; returns whether it has been made for half a minute. Then its peer refuses our
-    /// ring, as a Weave Net peer may, and uses those ranges anyway.
+    /// Records a waiting objection, and returns whether it has been made for half a minute. If so, the objector is
+    /// rejecting our ring, as a Weave Net peer may, and uses those ranges anyway.
     fn insists(&mut self, theirs: &Ring, ranges: &[Range]) -> bool {
         let former = theirs.us();
-        let is_first = ranges.iter().all(|it| theirs.generation(it.start) == 0);
+        let is_first = ranges
+            .iter()
+            .all(|range| theirs.generation(range.start) == 0);
         let mut ranges = merge_ranges(ranges.to_vec());
         ranges.truncate(RANGES_MAX);
+
         let objection = self.objections.0.entry(former).or_default();
         if objection.ranges != ranges {
-            (objection.ranges, objection.rounds) = (ranges, 0);
+            objection.ranges = ranges;
+            objection.rounds = 0;
         }
         objection.may_be_seldom = is_first;
         objection.stands = !self.ring.owners().contains(&former);
+
         let insists = objection.rounds > ASKED_MAX;
         if !std::mem::replace(&mut objection.is_of_this_round, true) {
             self.send_ring(former);
@@ -110,12 +122,13 @@ impl Ipam {
         insists
     }
 
-    /// Gives back what is held no more of objections that stand. Comes before whatever gives out or away, and after those who use
-    /// an address there.
+    /// Returns to their objectors the ranges of standing objections that are no longer held back. This must run after
+    /// peers that use an address there were served, and before any allocation or other donation.
     pub(super) fn give_to_objectors(&mut self) {
         if self.objections.0.is_empty() || self.event.namesake.is_some() {
             return;
         }
+
         let held = self.disputes.blocked();
         for (former, mut objection) in std::mem::take(&mut self.objections.0) {
             let ranges = objection.ranges.iter().filter(|_| objection.stands);
@@ -125,6 +138,7 @@ impl Ipam {
                 debug!(%former, "an objection that stood is heeded");
             }
             self.give_back(former, open);
+
             let left = objection.ranges.iter();
             objection.ranges = left.flat_map(|range| within(&held, *range)).collect();
             if !objection.ranges.is_empty() {
@@ -133,8 +147,9 @@ impl Ipam {
         }
     }
 
-    /// What of some ascending ranges is unused and waits for a peer's word; and, merged, all that waits for the word of others, is
-    /// contested by them or kept for them. An address that is kept is a range of its own.
+    /// Returns two lists. The first has the parts of `claimed` (ascending) that are unused and fenced for `former`;
+    /// each reserved address is a range of its own. The second has, merged, all that is fenced for other peers,
+    /// contested by them or reserved for them.
     fn held_for(&self, former: PeerName, claimed: &[Range]) -> (Vec<Range>, Vec<Range>) {
         let fence = self.disputes.fence.iter();
         let (fenced, others): (Vec<_>, Vec<_>) = fence.partition(|(_, owner)| *owner == former);
@@ -144,6 +159,7 @@ impl Ipam {
             .filter(|range| self.space.is_free_range(*range));
         let mut others: Vec<Range> = others.into_iter().map(|(range, _)| range).collect();
         others.extend(self.disputes.contested_by_others(former));
+
         let mut parts = Vec::new();
         for mut rest in held {
             let kept = self.occupants.range(rest.start..rest.end);
@@ -163,12 +179,14 @@ impl Ipam {
         if ranges.is_empty() || self.event.is_leaving || self.event.namesake.is_some() {
             return;
         }
+
         for range in merge_ranges(ranges) {
             warn!(%range, %former, "returning a range that its owner did not donate");
             self.space.disown(range);
             self.ring.grant(range, former);
             self.disputes.lose(range);
         }
+
         self.ring_changed();
         self.after_blocking_changed();
         self.effect(IpamOutput::Broadcast);

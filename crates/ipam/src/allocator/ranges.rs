@@ -40,7 +40,8 @@ impl Said {
     pub(super) fn decode(payload: &[u8]) -> Option<Self> {
         let (&[version, kind], rest) = payload.split_first_chunk()?;
         let (start, end) = rest.split_first_chunk()?;
-        let (start, end) = (u32::from_be_bytes(*start), end.try_into().ok()?);
+        let start = u32::from_be_bytes(*start);
+        let end = end.try_into().ok()?;
         let range = Range::new(start, u32::from_be_bytes(end));
         match (version, kind) {
             (VERSION, 6) => Some(Self::Manages(range)),

@@ -28,28 +28,37 @@ use unreachable_owners::{Absence, Campaign, Vote};
 
 /// Most victims at a time.
 const VICTIMS_MAX: usize = 1024;
-/// For how long a peer that is out of reach still counts among those of whom more than half must
-/// agree. Longer than a mesh takes to miss everybody behind a cut, so both sides count both sides.
+/// How long an unreachable peer still counts towards the size of the majority. It is longer than the mesh takes to
+/// detect a partition, so that each side counts the peers of both.
 const MEMBER_MEMORY: Duration = Duration::from_secs(3600);
-/// How long who was cut off is back before it votes: until then others may not have it in reach, nor those it sees.
+/// How long a peer must be back from a partition before it votes. Until then, other peers may not reach it or the peers
+/// that it sees.
 const SETTLING: Duration = Duration::from_secs(30);
 /// Most peers counted.
 const MEMBERS_MAX: usize = 16 * 1024;
 
 impl Ipam {
-    /// Notes who is out of reach, and since when.
+    /// Records which owners are unreachable, and since when.
     pub(super) fn note_absences(&mut self, now: Instant) {
         if self.config.reclaim_after.is_none() {
             return;
         }
-        let (known, victims) = (&self.mesh.known, &mut self.victims);
+
+        let known = &self.mesh.known;
+        let victims = &mut self.victims;
         let owners = self.ring.owners();
+
         victims
             .absences
             .retain(|peer, _| owners.contains(peer) && !known.contains(peer));
         victims.campaigns.retain(|peer, _| !known.contains(peer));
-        for (_, vote) in victims.votes.iter_mut().filter(|(p, _)| known.contains(p)) {
-            // It is back: should it go again, that is another matter.
+
+        for (_, vote) in victims
+            .votes
+            .iter_mut()
+            .filter(|(peer, _)| known.contains(peer))
+        {
+            // The peer is back. If it disappears again, that needs a new vote.
             if vote.is_decided {
                 let epoch = vote.epoch.saturating_add(1);
                 *vote = Vote {
@@ -59,6 +68,7 @@ impl Ipam {
                 victims.is_dirty = true;
             }
         }
+
         victims
             .seen
             .retain(|_, at| now.saturating_duration_since(*at) < MEMBER_MEMORY);
@@ -67,6 +77,7 @@ impl Ipam {
                 victims.seen.insert(*peer, now);
             }
         }
+
         let seen = victims.seen.keys().copied();
         let members: BTreeSet<PeerName> = seen.chain(owners.iter().copied()).collect();
         for owner in owners.difference(known) {
@@ -78,6 +89,7 @@ impl Ipam {
                 });
             }
         }
+
         for absence in victims.absences.values_mut() {
             let is_majority =
                 absence.members.intersection(known).count() > absence.members.len() / 2;
@@ -90,7 +102,7 @@ impl Ipam {
         }
     }
 
-    /// Calls ballots on everybody gone for long enough, if that is for us to do.
+    /// Starts a ballot on each owner that has been gone long enough, if we are the peer to propose it.
     pub(super) fn reclaim_long_gone(&mut self, now: Instant) {
         let victims: Vec<PeerName> = self.victims.absences.keys().copied().collect();
         for victim in victims {
@@ -100,8 +112,8 @@ impl Ipam {
         }
     }
 
-    /// Whether a peer owns something and has been gone for long enough, while we were not cut off ourselves. Everybody who
-    /// votes looks at that, so one in reach who remembers the others suffices.
+    /// Returns whether a peer owns a range and has been gone long enough, not counting time in which we were
+    /// partitioned ourselves. Every voter checks this, so one reachable peer that remembers the others is enough.
     fn is_long_gone(&self, victim: PeerName, now: Instant) -> bool {
         let is_barred = self.event.is_leaving || self.event.namesake.is_some();
         let (Some(after), false) = (self.config.reclaim_after, is_barred) else {
@@ -115,7 +127,7 @@ impl Ipam {
         })
     }
 
-    /// Whether we are the first of those in reach who have a say.
+    /// Returns whether we have the lowest name among the reachable voters.
     fn is_first(&self, victim: PeerName) -> bool {
         let members = &self.victims.absences[&victim].members;
         let mut voters = self.mesh.known.intersection(members);
@@ -125,13 +137,14 @@ impl Ipam {
     fn campaign(&mut self, victim: PeerName, now: Instant) {
         let vote = self.victims.votes.get(&victim).cloned().unwrap_or_default();
         if vote.is_decided {
-            // The heir has not told of it yet, or never heard of it.
+            // The chosen peer has not announced the takeover yet, or never heard of the decision.
             if let Some((ballot, heir)) = vote.accepted {
                 let body = Body::Decided(heir);
                 self.tell_all(victim, vote.epoch, ballot.round, body, now);
             }
             return;
         }
+
         let before = self.victims.campaigns.get(&victim);
         let round = before.map_or(0, |campaign| campaign.round);
         let round = round.max(vote.promised.round) + 1;
@@ -140,12 +153,13 @@ impl Ipam {
             round,
             ..Campaign::default()
         };
+
         debug!(%victim, round, "calling a ballot on a peer that is gone");
         self.victims.campaigns.insert(victim, campaign);
         self.tell_all(victim, vote.epoch, round, Body::Prepare, now);
     }
 
-    /// Says something to everybody, us included.
+    /// Broadcasts a voting message, and handles it here too.
     fn tell_all(&mut self, victim: PeerName, epoch: u32, round: u64, body: Body, now: Instant) {
         let message = Message {
             victim,
@@ -157,7 +171,7 @@ impl Ipam {
         self.receive_vote(self.config.name, message, now);
     }
 
-    /// What others say about peers that are gone, or about themselves.
+    /// Handles a message on the Weft channel: a vote on a lost peer, or a notice about the sender's own ranges.
     pub(super) fn receive_weft(&mut self, from: PeerName, payload: &[u8], now: Instant) {
         if from == self.config.name {
             return;
@@ -175,7 +189,8 @@ impl Ipam {
     }
 
     fn receive_vote(&mut self, from: PeerName, message: Message, now: Instant) {
-        let (victim, round) = (message.victim, message.round);
+        let victim = message.victim;
+        let round = message.round;
         match message.body {
             Body::Prepare => self.hear_prepare(from, message, now),
             Body::Accept(heir) => self.hear_accept(from, message, heir, now),
@@ -202,8 +217,7 @@ impl Ipam {
         }
     }
 
-    /// Our vote in the epoch a message is of; nothing if we may not vote there, and then the sender
-    /// is told.
+    /// Returns our vote in the message's epoch. If we may not vote in it, sends a refusal and returns `None`.
     fn vote_in(&mut self, from: PeerName, message: Message, now: Instant) -> Option<&mut Vote> {
         let victim = message.victim;
         let is_long_gone = self.is_long_gone(victim, now);
@@ -221,6 +235,7 @@ impl Ipam {
             self.reply(from, refused, now);
             return None;
         }
+
         let vote = self.victims.votes.entry(victim).or_default();
         if vote.epoch < message.epoch {
             *vote = Vote {
@@ -235,6 +250,7 @@ impl Ipam {
         let Some(vote) = self.vote_in(from, message, now) else {
             return;
         };
+
         let ballot = Ballot {
             round: message.round,
             proposer: from,
@@ -246,6 +262,7 @@ impl Ipam {
             (vote.promised.round, Body::Refused)
         };
         self.victims.is_dirty = true;
+
         let answer = Message {
             round,
             body,
@@ -258,6 +275,7 @@ impl Ipam {
         let Some(vote) = self.vote_in(from, message, now) else {
             return;
         };
+
         let ballot = Ballot {
             round: message.round,
             proposer: from,
@@ -265,6 +283,7 @@ impl Ipam {
         if ballot < vote.promised {
             return;
         }
+
         vote.promised = ballot;
         vote.accepted = Some((ballot, heir));
         self.victims.is_dirty = true;
@@ -272,18 +291,20 @@ impl Ipam {
         self.reply(from, Message { body, ..message }, now);
     }
 
-    /// The next ballot is called on the next tick, above what we were told of.
+    /// Handles a refusal. The next tick starts a ballot with a round above the one in the message.
     fn hear_refused(&mut self, from: PeerName, message: Message) {
         debug!(%from, victim = %message.victim, "vote refused");
         let Some(vote) = self.victims.votes.get_mut(&message.victim) else {
             return;
         };
+
         if let Some(campaign) = self.victims.campaigns.get_mut(&message.victim) {
             campaign.round = campaign.round.max(message.round);
             campaign.promises.clear();
             campaign.heir = None;
             campaign.accepted.clear();
         }
+
         if vote.epoch < message.epoch && !vote.is_decided && vote.accepted.is_none() {
             *vote = Vote {
                 epoch: message.epoch,
@@ -301,7 +322,7 @@ impl Ipam {
         self.effect(IpamOutput::WeftUnicast { to, payload });
     }
 
-    /// Whether everybody in reach is among these, and they are more than half.
+    /// Returns whether `yes` includes every reachable peer and more than half of the members.
     fn is_enough(&self, victim: PeerName, yes: &BTreeSet<PeerName>) -> bool {
         let Some(absence) = self.victims.absences.get(&victim) else {
             return false;
@@ -318,10 +339,12 @@ impl Ipam {
         if campaign.heir.is_some() || !self.is_enough(victim, &yes) {
             return;
         }
+
         let accepted = campaign.promises.values().flatten();
         let newest = accepted.max_by_key(|(ballot, _)| *ballot);
         let heir = newest.map_or(self.config.name, |(_, heir)| *heir);
-        let (epoch, round) = (campaign.epoch, campaign.round);
+        let epoch = campaign.epoch;
+        let round = campaign.round;
         if let Some(campaign) = self.victims.campaigns.get_mut(&victim) {
             campaign.heir = Some(heir);
         }
@@ -336,13 +359,15 @@ impl Ipam {
             return;
         };
         if self.is_enough(victim, &campaign.accepted) {
-            let (epoch, round) = (campaign.epoch, campaign.round);
+            let epoch = campaign.epoch;
+            let round = campaign.round;
             self.victims.campaigns.remove(&victim);
             self.tell_all(victim, epoch, round, Body::Decided(heir), now);
         }
     }
 
-    /// An heir was chosen. If we voted for ourselves, that is us.
+    /// Handles the decision on who gets a lost peer's ranges, and takes them over if we were chosen and had voted for
+    /// that.
     fn hear_decided(&mut self, victim: PeerName, epoch: u32, heir: PeerName, now: Instant) {
         let is_long_gone = self.is_long_gone(victim, now);
         let Some(vote) = self.victims.votes.get_mut(&victim) else {
@@ -352,6 +377,7 @@ impl Ipam {
         if vote.epoch != epoch || !is_ours {
             return;
         }
+
         if !std::mem::replace(&mut vote.is_decided, true) {
             self.victims.is_dirty = true;
         }

@@ -1,8 +1,9 @@
-//! Addresses that we hold back and that are in use at other hosts: nobody else gets them.
+//! Reserves addresses that we hold back and that are in use on other hosts, so that nobody else gets them.
 //!
-//! A host gives way to whoever took its range over, and its ring then agrees. So that this cannot be heard without what it
-//! still uses there, each ring it tells names those addresses (`GossipState::used`). We write them down before we count the
-//! ring as its consent, and give them to it the moment they are held no more.
+//! A host yields to the peer that took over its range, and its ring then confirms the takeover. Each ring that it sends
+//! lists the addresses that it still uses there (`GossipState::used`), so the confirmation never arrives without them.
+//! We store them before we count the ring as consent, and donate them to that host as soon as they are no longer held
+//! back.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,7 @@ use crate::IpamOutput;
 const KEPT_MAX: usize = 4 * USED_MAX;
 
 impl Ipam {
-    /// What we use of ranges that are not ours, for who may hold them back.
+    /// Returns the addresses that we use in other peers' ranges, so that their owners can reserve them.
     pub(super) fn used_of_others(&self) -> Vec<u32> {
         if self.event.is_leaving {
             return Vec::new();
@@ -26,13 +27,19 @@ impl Ipam {
         addresses.map(u32::from).take(USED_MAX).collect()
     }
 
-    /// A peer told that it has addresses in use. Of two who say so the first counts: they clash already.
+    /// Reserves the addresses that a peer reports as in use. If two peers report the same one, they already conflict,
+    /// and the first wins.
     pub(super) fn keep_for_user(&mut self, user: PeerName, addresses: &[u32]) {
         if addresses.is_empty() {
             return;
         }
-        let has = self.occupants.values().filter(|of| **of == user).count();
-        let full = KEPT_MAX.min(self.occupants.len() + USED_MAX.saturating_sub(has));
+
+        let kept_count = self
+            .occupants
+            .values()
+            .filter(|occupant| **occupant == user)
+            .count();
+        let full = KEPT_MAX.min(self.occupants.len() + USED_MAX.saturating_sub(kept_count));
         for &address in addresses {
             let is_held = self.is_unused_of_ours(address) && !self.space.is_usable(address);
             let is_new = !self.occupants.contains_key(&address);
@@ -43,11 +50,13 @@ impl Ipam {
         }
     }
 
-    /// Gives those that are held no more to their users, in reach or not. Comes before whatever gives out or away.
+    /// Donates reserved addresses that are no longer held back to their users, reachable or not. This must run before
+    /// any allocation or other donation.
     pub(super) fn give_to_users(&mut self) {
         if self.event.namesake.is_some() {
             return;
         }
+
         let mut served = BTreeSet::new();
         for (address, user) in std::mem::take(&mut self.occupants) {
             if self.space.is_usable(address) {
@@ -61,6 +70,7 @@ impl Ipam {
                 self.occupants.insert(address, user);
             }
         }
+
         if served.is_empty() {
             return;
         }

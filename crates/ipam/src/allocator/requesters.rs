@@ -1,34 +1,35 @@
-//! Who asked us for space lately, what they got, and who has to wait.
+//! Rate limits donations: tracks which peers asked for space, what they got, and which requests wait.
 //!
-//! A peer that asks as often as it can gets no more than one that needs space: one donation a second, which
-//! answers all that waited for it, with one block of a large range at most, and of small ranges with a
-//! sixteenth of everything and as much again in a quarter of an hour.
+//! A peer that asks as often as it can gets no more than one that needs space: one donation a second, which answers all
+//! its waiting requests. A donation has at most one block of a large range. Small ranges are limited to a sixteenth of
+//! the universe, and that allowance refills in about a quarter of an hour.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use wire::{PeerName, Range};
 
-/// How long one donation has to do, and a peer may take to tell what it has.
+/// The minimum interval between donations to one peer, and how long a peer may take to send its ring.
 const PAUSE: Duration = Duration::from_secs(1);
-/// A range is small that is no more than this part of everything: one address, or one of many subnets.
+/// A range is small if it is at most this fraction of the universe, such as one address or one of many subnets.
 const SMALL_PART: u64 = 256;
-/// Addresses of small ranges in one donation are this part of everything, but so many at least. A host that
-/// comes back asks for each of its containers', and one that starts many for some in each of their subnets.
+/// The allowance for small ranges is this fraction of the universe, but at least [`ALLOWANCE_MIN`]. A returning host
+/// asks for the address of each of its containers, and a host that starts many containers asks for space in each of
+/// their subnets.
 const ALLOWANCE_PART: u64 = 16;
 const ALLOWANCE_MIN: u64 = 64;
 /// In how many seconds a used allowance comes back.
 const ALLOWANCE_SECS: u64 = 1024;
-/// Requests of one peer that wait: one for each container of a host, if it comes back after others took it over. It
-/// asks again for others.
+/// The limit on waiting requests of one peer. A host that returns after a takeover sends one for each container, and
+/// repeats those that were dropped.
 const WAITING_MAX: usize = 1024;
-/// Peers remembered. Names can be invented.
+/// The limit on remembered peers, because peer names can be invented.
 const ASKERS_MAX: usize = 1024;
-/// How long a peer's word counts that it may not use what it has. It says so with each request.
+/// How long we honour a peer's notice that it may not use its free addresses. It repeats the notice with each request.
 const HELD: Duration = Duration::from_secs(5);
-/// How long a claim of an address that is held back counts. Who has it in use asks again every 5 s.
+/// How long a claim of a held-back address lasts. A peer that uses the address asks again every 5 s.
 const CLAIMED: Duration = Duration::from_secs(12);
-/// In which time a peer that gets half of everything is suspicious.
+/// A peer that receives half of the universe within this time is reported as a hoarder.
 const HOARDING: Duration = Duration::from_secs(60);
 
 /// Peers that asked for space.
@@ -47,7 +48,7 @@ pub(super) struct Askers {
 struct Asker {
     /// In the order they came.
     waiting: Vec<Range>,
-    /// When what waits is looked at again at the latest.
+    /// The latest time at which the waiting requests are reconsidered.
     due: Option<Instant>,
     /// When it was asked what it has, if it did not answer yet.
     questioned: Option<Instant>,
@@ -59,7 +60,7 @@ struct Asker {
     held: Vec<(Instant, Range)>,
     /// When it last asked or got something.
     seen: Option<Instant>,
-    /// How many addresses it owned before gifts within [`HOARDING`], at most one a second.
+    /// How many addresses it owned before each donation within [`HOARDING`], sampled at most once a second.
     owned: VecDeque<(Instant, u64)>,
 }
 
@@ -73,7 +74,7 @@ pub(super) struct Donation {
 }
 
 impl Askers {
-    /// Nobody asked yet for any of so many addresses.
+    /// Creates the empty state for a universe of this size.
     pub(super) const fn new(everything: u64) -> Self {
         Self {
             everything,
@@ -134,7 +135,7 @@ impl Askers {
         }
     }
 
-    /// Notes that a peer asks for an address that nobody may have yet. The first has the claim.
+    /// Records that a peer asks for an address that is held back. The first peer to ask has the claim.
     pub(super) fn claim(&mut self, peer: PeerName, address: u32, now: Instant) {
         self.claims.retain(|_, (_, at)| now < *at + CLAIMED);
         let has_room = self.claims.len() < WAITING_MAX;
@@ -164,7 +165,7 @@ impl Askers {
         claims
     }
 
-    /// Whether a peer is still to be asked what it has; from now on it was.
+    /// Returns whether to ask a peer for its ring now, and if so records that it was asked.
     pub(super) fn question(&mut self, peer: PeerName, now: Instant) -> bool {
         let questioned = &mut self.asker(peer, now).questioned;
         let is_new = questioned.is_none_or(|at| now >= at + PAUSE);
@@ -185,11 +186,15 @@ impl Askers {
 
     /// Whether a peer said lately that it may not use what it has free in a range.
     pub(super) fn is_held(&self, peer: PeerName, range: Range, now: Instant) -> bool {
-        let mut held = self.askers.get(&peer).into_iter().flat_map(|a| &a.held);
+        let mut held = self
+            .askers
+            .get(&peer)
+            .into_iter()
+            .flat_map(|asker| &asker.held);
         held.any(|(at, held)| *held == range && now < *at + HELD)
     }
 
-    /// Takes what waits for a peer to say what it has, which it did.
+    /// Takes the requests that waited for a peer's ring, which has now arrived.
     pub(super) fn take_questioned(&mut self, peer: PeerName) -> Vec<Range> {
         let Some(asker) = self.askers.get_mut(&peer) else {
             return Vec::new();
@@ -200,7 +205,7 @@ impl Askers {
         asker.take_waiting()
     }
 
-    /// Takes what waited long enough: whose it is, and whether it was asked in vain what it has.
+    /// Takes the requests that have waited long enough, by peer, with whether that peer was asked for its ring in vain.
     pub(super) fn take_due(&mut self, now: Instant) -> Vec<(PeerName, bool, Vec<Range>)> {
         let askers = self.askers.iter_mut();
         let due = askers.filter(|(_, asker)| asker.due.is_some_and(|due| due <= now));
@@ -217,7 +222,7 @@ impl Askers {
         self.askers.values().filter_map(|asker| asker.due).min()
     }
 
-    /// Notes that a donation holds a gift to a peer that asked for a range.
+    /// Charges a donated block to the donation and to the allowance of the peer that asked for `range`.
     pub(super) fn gives(
         &mut self,
         donation: &mut Donation,
@@ -226,7 +231,8 @@ impl Askers {
         gift: Range,
         now: Instant,
     ) {
-        let (is_small, allowance) = (self.is_small(range), self.allowance());
+        let is_small = self.is_small(range);
+        let allowance = self.allowance();
         let asker = self.asker(peer, now);
         asker.given_at = Some(now);
         if is_small {
@@ -251,11 +257,14 @@ impl Askers {
 
     fn asker(&mut self, peer: PeerName, now: Instant) -> &mut Asker {
         if self.askers.len() >= ASKERS_MAX && !self.askers.contains_key(&peer) {
-            // Who was silent for longest asks again if it needs to.
+            // Evict the peer that has been idle longest. It will ask again if it needs to.
             let idle = self.askers.iter().min_by_key(|(_, asker)| asker.seen);
             let idle = idle.map(|(peer, _)| *peer);
-            idle.map(|peer| self.askers.remove(&peer));
+            if let Some(idle) = idle {
+                self.askers.remove(&idle);
+            }
         }
+
         let asker = self.askers.entry(peer).or_default();
         asker.seen = Some(now);
         asker

@@ -1,4 +1,4 @@
-//! Requests in, answers out, and what waits in between (docs/protocol/ipam.md 5).
+//! Serves requests, and queues those that have to wait (docs/protocol/ipam.md 5).
 
 use std::net::Ipv4Addr;
 use std::time::Instant;
@@ -14,8 +14,7 @@ use crate::{
     WaitPolicy,
 };
 
-/// How often what waits is tried again within one event. Trying may create the ring, which is
-/// reason to try everything once more.
+/// The limit on retry rounds within one event. A retry may create the ring, which calls for another round.
 const ROUNDS_MAX: usize = 4;
 
 impl Ipam {
@@ -35,20 +34,21 @@ impl Ipam {
             }
             Request::Prime(_) | Request::Allocate(_) | Request::Claim(_) => {}
         }
+
         let outcome = match request {
             Request::Prime(wait) => return self.prime(ticket, wait, now),
             Request::Allocate(wanted) => {
-                let what = Allocation {
+                let allocation = Allocation {
                     ident: wanted.ident,
                     subnet: wanted.subnet.unwrap_or(self.config.default_subnet),
                     order: wanted.order,
                     is_container: wanted.is_container,
                 };
-                let waiting = Waiting::new(ticket, wanted.wait, what, now);
+                let waiting = Waiting::new(ticket, wanted.wait, allocation, now);
                 return self.begin_allocation(waiting, now);
             }
             Request::Claim(wanted) => {
-                let what = Claim {
+                let claim = Claim {
                     ident: wanted.ident,
                     cidr: wanted.cidr,
                     is_container: wanted.is_container,
@@ -58,7 +58,7 @@ impl Ipam {
                     has_failed: false,
                     failures: 0,
                 };
-                return self.begin_claim(Waiting::new(ticket, wanted.wait, what, now), now);
+                return self.begin_claim(Waiting::new(ticket, wanted.wait, claim, now), now);
             }
             Request::Keep(kept) => self.keep(&kept, now),
             Request::Lookup(Lookup { ident, subnet }) => Ok(self.look_up(&ident, subnet)),
@@ -80,17 +80,17 @@ impl Ipam {
         Answer::Addresses(inside.collect())
     }
 
-    /// Who has what, whoever owns it.
+    /// Lists every holder with its addresses, including addresses in other peers' ranges.
     fn list(&self) -> Vec<Holding> {
         let mut all = self.holdings.list();
         for lost in self.displaced.iter() {
             match all.binary_search_by(|held| held.ident.cmp(&lost.ident)) {
-                Ok(at) => {
-                    all[at].cidrs.push(lost.cidr);
-                    all[at].is_container |= lost.is_container;
+                Ok(index) => {
+                    all[index].cidrs.push(lost.cidr);
+                    all[index].is_container |= lost.is_container;
                 }
-                Err(at) => all.insert(
-                    at,
+                Err(index) => all.insert(
+                    index,
                     Holding {
                         ident: lost.ident.clone(),
                         is_container: lost.is_container,
@@ -114,10 +114,12 @@ impl Ipam {
         if self.event.is_leaving {
             return self.answer(Some(ticket), Err(Refusal::Cancelled));
         }
+
         self.establish();
         if !self.ring.is_empty() {
             return self.answer(Some(ticket), Ok(Answer::Done));
         }
+
         if self.has_room(ticket) {
             let waiting = Waiting::new(ticket, wait, Prime, now);
             self.queues.primes.push(waiting);
@@ -125,7 +127,7 @@ impl Ipam {
     }
 
     fn begin_allocation(&mut self, waiting: Waiting<Allocation>, now: Instant) {
-        if let Some(outcome) = self.try_allocate(&waiting.what, waiting.ticket, now) {
+        if let Some(outcome) = self.try_allocate(&waiting.request, waiting.ticket, now) {
             return self.answer(waiting.ticket, outcome);
         }
         if waiting.ticket.is_some_and(|ticket| self.has_room(ticket)) {
@@ -135,28 +137,30 @@ impl Ipam {
 
     fn begin_claim(&mut self, mut waiting: Waiting<Claim>, now: Instant) {
         let universe = self.config.universe;
-        let is_inside = universe.contains(waiting.what.cidr.address().to_bits());
+        let is_inside = universe.contains(waiting.request.cidr.address().to_bits());
         if self.ring.is_empty() && is_inside && !self.event.is_leaving {
             self.say(format_args!(
                 "Claim {} for {}: is in the range {universe}, but the allocator is not \
                  initialized yet; will try later.",
-                waiting.what.cidr, waiting.what.ident
+                waiting.request.cidr, waiting.request.ident
             ));
         }
-        if let Some(outcome) = self.try_claim(&mut waiting.what, waiting.ticket, now) {
+
+        if let Some(outcome) = self.try_claim(&mut waiting.request, waiting.ticket, now) {
             return self.answer(waiting.ticket, outcome);
         }
+
         if !waiting.ticket.is_some_and(|ticket| self.has_room(ticket)) {
             return;
         }
-        if waiting.what.no_error_on_unknown && self.ring.is_empty() {
+        if waiting.request.no_error_on_unknown && self.ring.is_empty() {
             self.answer(waiting.ticket.take(), Ok(Answer::Done));
             waiting.deadline = None;
         }
         self.queues.claims.push(waiting);
     }
 
-    /// Whether one more request may wait; if not, it is told so.
+    /// Returns whether one more request may wait, and refuses the request if not.
     fn has_room(&mut self, ticket: Ticket) -> bool {
         let has_room = self.queues.len() < WAITING_MAX;
         if !has_room {
@@ -166,7 +170,7 @@ impl Ipam {
         has_room
     }
 
-    /// Gives one address back.
+    /// Releases one address.
     fn free(&mut self, ident: &str, address: Ipv4Addr) -> Outcome {
         let ident = &keeper(ident, address);
         let was_displaced = self.displaced.remove(ident, address);
@@ -181,7 +185,7 @@ impl Ipam {
         Ok(Answer::Done)
     }
 
-    /// Gives back everything somebody holds; returns whether that was something.
+    /// Releases all addresses of an identifier, and returns whether it had any.
     pub(super) fn release(&mut self, ident: &str) -> bool {
         let was_displaced = self.displaced.remove_ident(ident);
         let was_waiting = self.forget_claims(|claim| claim.ident == ident);
@@ -192,33 +196,35 @@ impl Ipam {
         was_displaced || was_waiting || !cidrs.is_empty()
     }
 
-    /// Drops claims that were answered before they could be decided; whether there were any.
+    /// Drops matching claims that were answered before they could be decided, and returns whether there were any.
     fn forget_claims(&mut self, is_meant: impl Fn(&Claim) -> bool) -> bool {
         let before = self.queues.claims.len();
         let claims = &mut self.queues.claims;
-        claims.retain(|waiting| waiting.ticket.is_some() || !is_meant(&waiting.what));
+        claims.retain(|waiting| waiting.ticket.is_some() || !is_meant(&waiting.request));
         self.queues.claims.len() < before
     }
 
-    /// An address has no holder any more.
+    /// Returns an address that no longer has a holder to the free space.
     pub(super) fn space_free(&mut self, address: Ipv4Addr) {
         let address = address.to_bits();
         if self.config.universe.contains(address) {
             let was_used = self.space.free(address);
             assert!(was_used, "what is held is in use");
             self.resting.note_release(address);
+
             // No peer asks for space that it believes to be full, and the next periodic gossip may be 30 s away.
             if self.ring.is_reported_full(address)
                 && self.event.effects.last() != Some(&IpamOutput::Broadcast)
             {
                 self.effect(IpamOutput::Broadcast);
             }
+
             self.event.is_space_dirty = true;
             self.event.should_retry = true;
         }
     }
 
-    /// Tries everything that waits again, if there is reason to: primes, claims, allocations.
+    /// Retries the waiting primes, claims and allocations, if anything has changed for them.
     pub(super) fn retry(&mut self, now: Instant) {
         for _ in 0..ROUNDS_MAX {
             if !std::mem::take(&mut self.event.should_retry) {
@@ -228,8 +234,9 @@ impl Ipam {
         }
     }
 
-    /// What has become ours, or is held no more, goes to who has a right to it: its user here, its user elsewhere, who objected.
-    /// Comes before whatever gives out or away, also within the event that brought it.
+    /// Assigns addresses that have become ours, or are no longer held back, to those with a prior right: the local
+    /// user, then a remote user, then a peer that objected. This must run before any allocation or donation, even
+    /// within the same event.
     pub(super) fn serve_prior_rights(&mut self) {
         self.recover_owned();
         self.give_to_users();
@@ -239,6 +246,7 @@ impl Ipam {
     fn retry_once(&mut self, now: Instant) {
         self.serve_prior_rights();
         self.donate_claimed(now);
+
         if !self.queues.primes.is_empty() {
             self.establish();
             let is_over = !self.ring.is_empty() || self.event.is_leaving;
@@ -253,14 +261,16 @@ impl Ipam {
                 }
             }
         }
+
         for mut claim in std::mem::take(&mut self.queues.claims) {
-            match self.try_claim(&mut claim.what, claim.ticket, now) {
+            match self.try_claim(&mut claim.request, claim.ticket, now) {
                 Some(outcome) => self.claim_ended(&claim, outcome),
                 None => self.queues.claims.push(claim),
             }
         }
+
         for allocation in std::mem::take(&mut self.queues.allocations) {
-            match self.try_allocate(&allocation.what, allocation.ticket, now) {
+            match self.try_allocate(&allocation.request, allocation.ticket, now) {
                 Some(outcome) => self.answer(allocation.ticket, outcome),
                 None => self.queues.allocations.push(allocation),
             }
@@ -273,15 +283,17 @@ impl Ipam {
             && let Err(refusal) = &outcome
             && *refusal != Refusal::Cancelled
         {
-            let (ident, cidr) = (&claim.what.ident, claim.what.cidr);
+            let ident = &claim.request.ident;
+            let cidr = claim.request.cidr;
             self.warn(format_args!("Claim {cidr} for {ident}: {refusal}"));
         }
         self.answer(claim.ticket, outcome);
     }
 
-    /// Tells those that waited long enough why they were not served.
+    /// Refuses the requests whose deadline has passed, each with the reason.
     pub(super) fn give_up_late(&mut self, now: Instant) {
         let is_late = |deadline: Option<Instant>| deadline.is_some_and(|at| now >= at);
+
         let primes = std::mem::take(&mut self.queues.primes);
         for prime in primes {
             if is_late(prime.deadline) {
@@ -291,17 +303,19 @@ impl Ipam {
                 self.queues.primes.push(prime);
             }
         }
+
         for claim in std::mem::take(&mut self.queues.claims) {
             if is_late(claim.deadline) {
-                let reason = self.claim_reason(&claim.what);
+                let reason = self.claim_reason(&claim.request);
                 self.answer(claim.ticket, Err(reason));
             } else {
                 self.queues.claims.push(claim);
             }
         }
+
         for allocation in std::mem::take(&mut self.queues.allocations) {
             if is_late(allocation.deadline) {
-                let reason = self.allocation_reason(&allocation.what);
+                let reason = self.allocation_reason(&allocation.request);
                 self.note_refusal(&reason, now);
                 self.answer(allocation.ticket, Err(reason));
             } else {
@@ -312,12 +326,12 @@ impl Ipam {
 
     /// Cancels the request with this ticket, if it waits.
     pub(super) fn cancel_ticket(&mut self, ticket: Ticket) {
-        self.cancel_where(|_, of| of == Some(ticket));
+        self.cancel_where(|_, waiting_ticket| waiting_ticket == Some(ticket));
     }
 
-    /// Cancels what waits for somebody.
+    /// Cancels the waiting requests of an identifier.
     pub(super) fn cancel_ident(&mut self, ident: &str) {
-        self.cancel_where(|of, _| of == Some(ident));
+        self.cancel_where(|waiting_ident, _| waiting_ident == Some(ident));
     }
 
     /// Cancels everything that waits.
@@ -325,32 +339,35 @@ impl Ipam {
         self.cancel_where(|_, _| true);
     }
 
-    /// Cancels what waits where `is_meant` says so of its identifier and ticket.
+    /// Cancels the waiting requests whose identifier and ticket match `is_meant`.
     fn cancel_where(&mut self, is_meant: impl Fn(Option<&str>, Option<Ticket>) -> bool) {
         let mut cancelled = Vec::new();
-        self.queues.primes.retain(|w| {
-            let is_meant = is_meant(None, w.ticket);
+        self.queues.primes.retain(|waiting| {
+            let is_meant = is_meant(None, waiting.ticket);
             if is_meant {
-                cancelled.extend(w.ticket);
+                cancelled.extend(waiting.ticket);
             }
             !is_meant
         });
-        self.queues.claims.retain(|w| {
-            let is_meant = is_meant(Some(&w.what.ident), w.ticket);
+
+        self.queues.claims.retain(|waiting| {
+            let is_meant = is_meant(Some(&waiting.request.ident), waiting.ticket);
             if is_meant {
-                info!("Claim request for {} cancelled", w.what.ident);
-                cancelled.extend(w.ticket);
+                info!("Claim request for {} cancelled", waiting.request.ident);
+                cancelled.extend(waiting.ticket);
             }
             !is_meant
         });
-        self.queues.allocations.retain(|w| {
-            let is_meant = is_meant(Some(&w.what.ident), w.ticket);
+
+        self.queues.allocations.retain(|waiting| {
+            let is_meant = is_meant(Some(&waiting.request.ident), waiting.ticket);
             if is_meant {
-                info!("Allocate request for {} cancelled", w.what.ident);
-                cancelled.extend(w.ticket);
+                info!("Allocate request for {} cancelled", waiting.request.ident);
+                cancelled.extend(waiting.ticket);
             }
             !is_meant
         });
+
         for ticket in cancelled {
             self.answer(Some(ticket), Err(Refusal::Cancelled));
         }

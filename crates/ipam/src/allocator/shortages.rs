@@ -41,9 +41,13 @@ impl Ipam {
         let waiting = self.queues.allocations.iter().take(SUBNETS_MAX);
         let wanted = [self.config.universe, self.config.default_subnet]
             .into_iter()
-            .chain(waiting.map(|waiting| waiting.what.subnet));
+            .chain(waiting.map(|waiting| waiting.request.subnet));
         let mut subnets = BTreeMap::from_iter(wanted.map(|subnet| (subnet, None)));
-        subnets.extend(self.refused_subnets.iter().map(|(it, at)| (*it, Some(*at))));
+        subnets.extend(
+            self.refused_subnets
+                .iter()
+                .map(|(subnet, at)| (*subnet, Some(*at))),
+        );
         subnets.retain(|subnet, _| !self.has_free_in(*subnet));
         subnets
     }

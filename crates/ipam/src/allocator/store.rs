@@ -187,6 +187,7 @@ impl Store {
         if rows.is_empty() {
             return Ok((store, Ok(Saved::default())));
         }
+
         let Some(header) = rows.get(HEADER) else {
             return Err(damaged(HEADER, "it is missing"));
         };
@@ -195,6 +196,7 @@ impl Store {
             let reason = format!("schema {} is newer than {SCHEMA}", header.schema);
             return Err(damaged(HEADER, reason));
         }
+
         let foreign = if parse_name(HEADER, &header.peer)? != us {
             Some(Foreign::Peer(header.peer.clone()))
         } else if parse_subnet(&header.range)? != universe {
@@ -208,6 +210,7 @@ impl Store {
             store.changes = gone.collect();
             return Ok((store, Err(foreign)));
         }
+
         let saved = read(&rows, &header)?;
         store.ring.clone_from(&saved.entries);
         store.seeds.clone_from(&saved.seeds);
@@ -261,9 +264,10 @@ impl Store {
             self.put(HEADER.to_owned(), Some(json(&header)));
             self.seeds = seeds.to_vec();
         }
+
         let mut pairs = self.ring.iter().zip(entries);
         let is_cut_alike =
-            self.ring.len() == entries.len() && pairs.all(|(a, b)| a.token == b.token);
+            self.ring.len() == entries.len() && pairs.all(|(old, new)| old.token == new.token);
         if is_cut_alike {
             for (old, new) in self.ring.iter_mut().zip(entries) {
                 if old != new {
@@ -273,6 +277,7 @@ impl Store {
             }
             return;
         }
+
         let new: BTreeSet<u32> = entries.iter().map(|entry| entry.token).collect();
         for gone in self.ring.iter().filter(|old| !new.contains(&old.token)) {
             let name = entry_name(gone.token);
@@ -318,6 +323,7 @@ impl Store {
         if noted == Some(election) {
             return;
         }
+
         self.election = Some(election.map(|(uid, quorum, claims)| (uid, quorum, claims.clone())));
         let row = election.map(|(uid, quorum, claims)| {
             let claims = claims
@@ -436,6 +442,7 @@ fn read(rows: &BTreeMap<String, Vec<u8>>, header: &HeaderRow) -> Result<Saved, R
     for seed in &header.seeds {
         saved.seeds.push(parse_name(HEADER, seed)?);
     }
+
     for (name, value) in rows {
         if let Some(token) = name.strip_prefix(RING) {
             saved.entries.push(read_entry(name, token, value)?);
@@ -471,8 +478,10 @@ fn read(rows: &BTreeMap<String, Vec<u8>>, header: &HeaderRow) -> Result<Saved, R
             return Err(damaged(name, "it is not known"));
         }
     }
+
     if saved.entries.len() != header.entries {
-        let (found, told) = (saved.entries.len(), header.entries);
+        let found = saved.entries.len();
+        let told = header.entries;
         let reason = format!("the ring has {found} rows instead of {told}");
         return Err(damaged(HEADER, reason));
     }
@@ -524,6 +533,7 @@ fn read_election(value: &[u8]) -> Result<SavedElection, RestoreError> {
     if row.quorum == 0 {
         return Err(damaged(PAXOS, "an election needs a vote"));
     }
+
     let mut claims = BTreeMap::new();
     for row in row.claims {
         let mut value = Vec::new();
@@ -540,6 +550,7 @@ fn read_election(value: &[u8]) -> Result<SavedElection, RestoreError> {
         };
         claims.insert(read_node(&row.node)?, node_claims);
     }
+
     Ok(SavedElection {
         uid: row.uid,
         quorum: row.quorum,

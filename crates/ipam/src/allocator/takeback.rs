@@ -1,4 +1,4 @@
-//! Addresses that are in use here while their range is another's, or nobody knows whose it is.
+//! Addresses that are in use here while their range belongs to another peer, or its owner is unknown.
 //!
 //! A peer that was away may find its ranges in other hands: somebody ran `rmpeer`, or they were
 //! reclaimed. The new owner counts our addresses as free. We give the ranges up, and ask the new
@@ -20,8 +20,8 @@ use crate::ring::{Contest, Ring};
 use crate::{Answer, Keep, Outcome, Refusal};
 
 impl Ipam {
-    /// Gives up entries that were taken over, as a ring tells; returns whether there were any. The
-    /// ring is then to be merged again, and will be taken where it was contested.
+    /// Gives up the entries that a received ring shows as taken over, and returns whether there were any. The caller
+    /// then merges that ring again, which now succeeds where it was contested.
     pub(super) fn yield_to(
         &mut self,
         theirs: &wire::ipam::Ring,
@@ -37,10 +37,13 @@ impl Ipam {
         if parts.is_empty() {
             return false;
         }
-        let (universe, us) = (self.config.universe.range(), self.config.name);
+
+        let universe = self.config.universe.range();
+        let us = self.config.name;
         let Ok(after) = Ring::restore(universe, us, theirs.entries.clone(), Vec::new()) else {
             return false;
         };
+
         let mut any = false;
         for range in parts {
             for (ident, cidr) in self.holdings.held_in(range) {
@@ -49,10 +52,12 @@ impl Ipam {
                 if owner == Some(us) {
                     continue;
                 }
+
                 any = true;
                 let owner = owner.map(|owner| self.mention(owner).to_string());
                 let owner = owner.unwrap_or_default();
                 warn!(ident, %cidr, owner, "address was taken over by another peer while this peer was unreachable");
+
                 let is_container = self.holdings.is_container(&ident);
                 self.holdings.remove(&ident, cidr.address());
                 self.space.free(address);
@@ -60,6 +65,7 @@ impl Ipam {
                 self.displaced.add(ident, cidr, is_container);
             }
         }
+
         if any {
             self.recover_displaced(now);
             self.event.should_retry = true;
@@ -73,21 +79,24 @@ impl Ipam {
         taken.iter().any(|taken| taken.contains(range.start))
     }
 
-    /// The part of our ring with this address that has one owner.
+    /// Returns the segment of our ring that contains this address.
     fn part_with(&self, address: u32) -> Option<Range> {
         let mut parts = self.ring.segments().map(|(range, _)| range);
         parts.find(|range| range.contains(address))
     }
 
-    /// Notes an address that somebody here has already. If it is ours it is in use before this event ends.
+    /// Records an address that is already in use on this host. If we own it, it is marked as used before this event
+    /// ends.
     pub(super) fn keep(&mut self, kept: &Keep, now: Instant) -> Outcome {
         let Keep {
             ident,
             cidr,
             is_container,
         } = kept;
-        let (cidr, is_container) = (*cidr, *is_container);
+        let cidr = *cidr;
+        let is_container = *is_container;
         let ident = &keeper(ident, cidr.address());
+
         if self.event.is_leaving {
             return Err(Refusal::Cancelled);
         }
@@ -98,6 +107,7 @@ impl Ipam {
             self.record(ident, cidr, is_container);
             return Ok(Answer::Done);
         }
+
         match self.displaced.user(cidr.address()).map(str::to_owned) {
             Some(holder) if holder != *ident => return Err(Refusal::OwnedHere { cidr, holder }),
             Some(_) => {}
@@ -106,23 +116,25 @@ impl Ipam {
                 self.displaced.add(ident.clone(), cidr, is_container);
             }
         }
+
         self.recover_displaced(now);
         self.event.should_retry = true;
         Ok(Answer::Done)
     }
 
-    /// Asks for displaced addresses that nobody is asked for yet.
+    /// Queues a claim for each displaced address that is due and has none yet.
     pub(super) fn recover_displaced(&mut self, now: Instant) {
-        let claims = self.queues.claims.iter().map(|waiting| &waiting.what);
+        let claims = self.queues.claims.iter().map(|waiting| &waiting.request);
         let recoveries = claims.filter(|claim| claim.is_recovery);
         let asked: BTreeSet<Ipv4Cidr> = recoveries.map(|claim| claim.cidr).collect();
+
         let due = self.displaced.due(now);
         let due = due.filter(|lost| !asked.contains(&lost.cidr));
         let claims: Vec<Waiting<Claim>> = due
             .map(|lost| Waiting {
                 ticket: None,
                 deadline: None,
-                what: Claim {
+                request: Claim {
                     ident: lost.ident.clone(),
                     cidr: lost.cidr,
                     is_container: lost.is_container,
@@ -137,20 +149,22 @@ impl Ipam {
         self.queues.claims.extend(claims);
     }
 
-    /// Displaced addresses that are ours again are in use again, before anybody is given them.
+    /// Marks displaced addresses that we own again as used, before they can be allocated.
     pub(super) fn recover_owned(&mut self) {
         let lost = self.displaced.iter();
         let ours = lost.filter(|lost| self.space.is_owned(lost.cidr.address().to_bits()));
         for lost in ours.cloned().collect::<Vec<Lost>>() {
             if self.space.mark(lost.cidr.address().to_bits()) {
-                let (ident, cidr) = (&lost.ident, lost.cidr);
+                let ident = &lost.ident;
+                let cidr = lost.cidr;
                 info!(ident, %cidr, "address in use now belongs to this peer");
                 self.record(ident, cidr, lost.is_container);
             }
         }
+
         let displaced = &self.displaced;
         self.queues.claims.retain(|claim| {
-            !claim.what.is_recovery || displaced.user(claim.what.cidr.address()).is_some()
+            !claim.request.is_recovery || displaced.user(claim.request.cidr.address()).is_some()
         });
     }
 
@@ -158,7 +172,8 @@ impl Ipam {
     pub(super) fn recovery_denied(&mut self, claim: &Claim, refusal: &Refusal, now: Instant) {
         let text = refusal.to_string();
         if let Some(lost) = self.displaced.clash(claim.cidr.address(), &text, now) {
-            let (ident, cidr) = (&lost.ident, lost.cidr);
+            let ident = &lost.ident;
+            let cidr = lost.cidr;
             error!(ident, %cidr, text, "address conflict: the peer that owns the address also uses it");
         }
     }

@@ -42,11 +42,13 @@ impl Ipam {
         if self.is_unsaved() {
             return;
         }
+
         self.event.write_failure = Some(reason.to_owned());
         let Unpolled {
             independent,
             assigned,
         } = std::mem::take(&mut self.event.unpolled);
+
         let mut refused = BTreeSet::new();
         self.event.outputs.retain(is_local);
         for output in &mut self.event.outputs {
@@ -60,6 +62,7 @@ impl Ipam {
                 refused.insert(*ticket);
             }
         }
+
         let mut revoked = BTreeSet::new();
         for (ticket, ident, address) in assigned {
             if refused.contains(&ticket) && self.holdings.remove(&ident, address).is_some() {
@@ -67,10 +70,10 @@ impl Ipam {
                 revoked.insert(address);
             }
         }
-        self.event
-            .outputs
-            .iter_mut()
-            .for_each(|output| leave_out(&revoked, output));
+        for output in &mut self.event.outputs {
+            leave_out(&revoked, output);
+        }
+
         self.event.should_retry = true;
         self.finish(now);
     }
@@ -108,6 +111,7 @@ fn leave_out(addresses: &BTreeSet<Ipv4Addr>, output: &mut IpamOutput) {
     else {
         return;
     };
+
     let is_kept = |cidr: &Ipv4Cidr| !addresses.contains(&cidr.address());
     match answer {
         Answer::Addresses(cidrs) => cidrs.retain(is_kept),

@@ -1,11 +1,13 @@
-//! Cuts in a range whose owner has not heard of them: nobody uses them until it has.
+//! Cuts that the owner of the surrounding range has not heard of. No peer uses them until it has.
 //!
-//! Who takes a range over, or begins it anew, may not know that its former owner had given a part away. A ring in which both
-//! are merged shows that part like any other, although two take it for theirs. So whoever merges the two notes the cut as
-//! *unsettled*, and every ring that a Weft tells has these notes behind it. What is ours in one is fenced for that owner.
+//! A peer that takes over or renews a range may not know that the former owner had donated a part of it. A merged ring
+//! shows that part like any other, although two peers believe they own it. So the peer that merges the two rings
+//! records the cut as *unsettled*, and Weft peers send these records with every ring. Our part of such a cut is fenced
+//! until that owner confirms it.
 //!
-//! Versions cannot end a note: a later one may be of somebody else than that owner. It is marked as *heard* when the owner has the
-//! cut in its own ring, and stays, so that no old word brings the fence back. It goes when the owner owns nothing any more.
+//! Versions cannot end a record, because a later version may come from a peer other than that owner. The record is
+//! marked as *heard* when the owner has the cut in its own ring, and is kept so that old gossip cannot bring the fence
+//! back. It is removed when the owner no longer owns anything.
 
 use std::cell::LazyCell;
 use std::cmp::Ordering;
@@ -25,8 +27,9 @@ use crate::ring::Merged;
 const UNAWARE_MAX: usize = 4;
 
 impl Ipam {
-    /// Takes the cuts that were `told` with a ring and those that its merge found, before our ring is told to anybody. Adds the owners
-    /// that we have to tell to the `unaware`: of what we found first, or hold back. Returns whether more is fenced.
+    /// Records the cuts that were `told` with a ring and those that its merge found. Call it before our ring is sent to
+    /// any peer. Adds to `unaware` the owners that we must notify, of cuts that we found first or that we hold back.
+    /// Returns whether the fence grew.
     pub(super) fn hear_cuts(
         &mut self,
         teller: PeerName,
@@ -38,24 +41,28 @@ impl Ipam {
         let news = self.note_cuts(&[told, &merged.unheard].concat(), teller, &theirs.entries);
         let found = news.iter().take(CUTS_MAX).filter(|cut| !told.contains(cut));
         unaware.extend(found.map(|cut| cut.owner));
-        let is_other = merged.changed || !news.is_empty();
-        let awaited = if is_other {
+
+        let has_changed = merged.changed || !news.is_empty();
+        let awaited = if has_changed {
             self.hold_unsettled()
         } else {
             BTreeSet::new()
         };
+
         self.cuts.truncate(CUTS_MAX);
         unaware.extend(&awaited);
         !awaited.is_empty()
     }
 
-    /// Notes cuts beside those we know, a teller's `entries` being merged. Returns those that are news and unheard.
+    /// Adds cuts to those we know, after the sender's `entries` were merged. Returns the ones that are new and unheard.
     fn note_cuts(&mut self, told: &[Cut], teller: PeerName, entries: &[Entry]) -> Vec<Cut> {
-        let (ring, cuts) = (&self.ring, &mut self.cuts);
+        let ring = &self.ring;
+        let cuts = &mut self.cuts;
         let known = cuts.iter().map(|cut| (cut.token, cut.owner));
         let mut places: BTreeMap<(u32, PeerName), usize> = known.zip(0..).collect();
         let owners = LazyCell::new(|| ring.owners());
         let mut news = BTreeSet::new();
+
         for cut in told {
             let key = (cut.token, cut.owner);
             if let Some(&place) = places.get(&key) {
@@ -63,45 +70,56 @@ impl Ipam {
                 if std::mem::replace(&mut cuts[place], joined) != joined {
                     news.insert(key);
                 }
-            // Of what is in no ring its owner could never hear.
+            // An owner could never hear of a cut that is in no ring.
             } else if shows(ring.entries(), cut) && owners.contains(&cut.owner) {
                 places.insert(key, cuts.len());
                 cuts.push(*cut);
                 news.insert(key);
             }
         }
-        // Before and after, so that what is heard only now is the last to be left out: others have yet to learn that.
+
+        // Sort before and after marking, so that newly heard cuts are the last to be dropped: other peers have yet to
+        // learn that they were heard.
         cuts.sort_by_key(|cut| cut.is_heard);
         for cut in cuts.iter_mut() {
             cut.is_heard |= cut.owner == ring.us() || cut.owner == teller && shows(entries, cut);
         }
         cuts.sort_by_key(|cut| cut.is_heard);
+
         let is_news = |cut: &&Cut| !cut.is_heard && news.contains(&(cut.token, cut.owner));
         cuts.iter().filter(is_news).copied().collect()
     }
 
-    /// Fences what is ours of unheard cuts, after these or the ring have changed; returns for which owners that is news.
+    /// Fences our parts of unheard cuts, after the cuts or the ring have changed. Returns the owners that are newly
+    /// awaited.
     pub(super) fn hold_unsettled(&mut self) -> BTreeSet<PeerName> {
         let mut awaited = BTreeSet::new();
         if self.cuts.is_empty() {
             return awaited;
         }
+
         let owners = self.ring.owners();
         self.cuts.retain(|cut| owners.contains(&cut.owner));
+
         let mut unheard: BTreeMap<PeerName, Vec<Range>> = BTreeMap::new();
-        // Whose ring is none of ours has no part in it.
+        // A peer with an incompatible ring takes no part in ours.
         let strangers = self.disputes.refused();
         let is_awaited = |cut: &&Cut| !cut.is_heard && !strangers.contains_key(&cut.owner);
         for cut in self.cuts.iter().filter(is_awaited) {
             let ranges = unheard.entry(cut.owner).or_default();
             ranges.extend(ranges_of(cut, self.ring.universe()));
         }
+
         let ours = self.ring.owned_ranges(self.config.name);
         let fence = &mut self.disputes.fence;
         let mut fenced: BTreeMap<PeerName, Vec<Range>> = BTreeMap::new();
-        for (range, former) in fence.iter().filter(|it| unheard.contains_key(&it.1)) {
+        for (range, former) in fence
+            .iter()
+            .filter(|(_, former)| unheard.contains_key(former))
+        {
             fenced.entry(*former).or_default().push(*range);
         }
+
         for (owner, ranges) in unheard {
             let held = merge_ranges(fenced.remove(&owner).unwrap_or_default());
             let open = merge_ranges(ranges).into_iter();
@@ -116,7 +134,8 @@ impl Ipam {
         awaited
     }
 
-    /// Neither a cut nor our verdict on one waits for periodic gossip: who has it may not have heard of the other.
+    /// Sends unheard cuts, and our decision to overrule one, without waiting for periodic gossip. The two peers that
+    /// own such a cut may not know of each other.
     pub(super) fn hasten_settling(&mut self, unaware: BTreeSet<PeerName>, has_overruled: bool) {
         for owner in unaware.into_iter().take(UNAWARE_MAX) {
             debug!(%owner, "an owner is told of a cut that it never heard of");
@@ -132,15 +151,15 @@ impl Ipam {
     }
 }
 
-/// What two notes about one cut and one owner say together. That owner's later generation knows nothing of an earlier one.
-fn join(one: Cut, other: Cut) -> Cut {
-    match one.generation.cmp(&other.generation) {
-        Ordering::Less => other,
-        Ordering::Greater => one,
+/// Combines two records of the same cut and owner. A later generation of that owner knows nothing of an earlier one.
+fn join(first: Cut, second: Cut) -> Cut {
+    match first.generation.cmp(&second.generation) {
+        Ordering::Less => second,
+        Ordering::Greater => first,
         Ordering::Equal => Cut {
-            size: one.size.max(other.size),
-            is_heard: one.is_heard || other.is_heard,
-            ..one
+            size: first.size.max(second.size),
+            is_heard: first.is_heard || second.is_heard,
+            ..first
         },
     }
 }

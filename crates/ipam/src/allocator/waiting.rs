@@ -13,16 +13,16 @@ pub const WAITING_MAX: usize = 16 * 1024;
 /// A request that could not be served yet.
 #[derive(Debug, Clone)]
 pub(super) struct Waiting<T> {
-    /// Whom to answer; `None` once that was done and it is only tried on.
+    /// The ticket to answer. `None` if it was answered already and the request is only retried in the background.
     pub(super) ticket: Option<Ticket>,
     /// When to give up and say why.
     pub(super) deadline: Option<Instant>,
-    /// What is asked.
-    pub(super) what: T,
+    /// The request itself.
+    pub(super) request: T,
 }
 
 impl<T> Waiting<T> {
-    pub(super) fn new(ticket: Ticket, wait: WaitPolicy, what: T, now: Instant) -> Self {
+    pub(super) fn new(ticket: Ticket, wait: WaitPolicy, request: T, now: Instant) -> Self {
         let deadline = match wait {
             WaitPolicy::Short => Some(now + PATIENCE),
             WaitPolicy::Forever => None,
@@ -30,7 +30,7 @@ impl<T> Waiting<T> {
         Self {
             ticket: Some(ticket),
             deadline,
-            what,
+            request,
         }
     }
 }
@@ -65,7 +65,7 @@ pub(super) struct Claim {
     pub(super) failures: u32,
 }
 
-/// All that wait, in the order they came.
+/// The waiting requests, in order of arrival.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Queues {
     pub(super) primes: Vec<Waiting<Prime>>,
@@ -74,9 +74,12 @@ pub(super) struct Queues {
 }
 
 impl Queues {
-    /// How many are made of us. What we ask for ourselves takes nobody's room.
+    /// Returns the number of waiting requests. Our own recovery claims do not count against the limit.
     pub(super) fn len(&self) -> usize {
-        let claims = self.claims.iter().filter(|claim| !claim.what.is_recovery);
+        let claims = self
+            .claims
+            .iter()
+            .filter(|claim| !claim.request.is_recovery);
         self.primes.len() + claims.count() + self.allocations.len()
     }
 
@@ -86,9 +89,12 @@ impl Queues {
 
     /// The first moment at which a request is given up.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        let primes = self.primes.iter().filter_map(|w| w.deadline);
-        let claims = self.claims.iter().filter_map(|w| w.deadline);
-        let allocations = self.allocations.iter().filter_map(|w| w.deadline);
+        let primes = self.primes.iter().filter_map(|waiting| waiting.deadline);
+        let claims = self.claims.iter().filter_map(|waiting| waiting.deadline);
+        let allocations = self
+            .allocations
+            .iter()
+            .filter_map(|waiting| waiting.deadline);
         primes.chain(claims).chain(allocations).min()
     }
 }

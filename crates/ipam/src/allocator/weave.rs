@@ -60,6 +60,7 @@ pub fn import(
     });
     let universe = range.and_then(|range| Subnet::new(range).ok());
     let universe = universe.ok_or_else(|| damaged("ring", "its range is not a subnet"))?;
+
     let mut store = Store::default();
     store.put_ring(us, universe, &ring.entries, &ring.seeds);
     for (ident, held) in holders {
@@ -86,6 +87,7 @@ pub fn export(rows: Vec<(String, Vec<u8>)>) -> Result<(Option<Ring>, Holders), E
     if let Some(obstacle) = obstacle(&saved) {
         return Err(obstacle);
     }
+
     let mut holders = Holders::new();
     for holding in saved.owned {
         let held = holders.entry(holding.ident).or_default();
@@ -156,7 +158,8 @@ mod tests {
     }
 
     fn rows(more: impl FnOnce(&mut Store)) -> Vec<(String, Vec<u8>)> {
-        let ((ring, holders), mut store) = (sample(), Store::default());
+        let (ring, holders) = sample();
+        let mut store = Store::default();
         let (universe, rows) = import(US, &ring, &holders).unwrap();
         assert_eq!(universe.to_string(), "10.32.0.0/24");
         more(&mut store);

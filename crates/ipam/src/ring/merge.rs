@@ -1,8 +1,8 @@
 //! Merging the ring of another peer into ours (docs/protocol/ipam.md 2.2).
 //!
-//! Total: what others say never takes an address from us that is in use here. An entry that would is left out and
-//! reported as a [`Contest`]; everything else is taken. Only a ring that is none, or that belongs to another cluster,
-//! is an error, and then nothing is taken.
+//! A merge never takes an address from us that is in use here. An entry that would do so is left out and reported as a
+//! [`Contest`]; all other entries are merged. Only a ring that is malformed or belongs to another cluster is an error,
+//! and then nothing is merged.
 //!
 //! Entries of one token are ordered: the higher version wins; of equal versions, which differ only after two peers took
 //! over the same range, the one with more addresses free, then the lower peer name. Weave Net keeps its own entry where
@@ -19,33 +19,35 @@ use wire::{PeerName, Range};
 
 use super::{ENTRIES_MAX, Entry, Ring, RingError, around, check, first_of_generation};
 
-/// By how much the version of an entry rises at least, as seen by its former owner, when a Weave Net peer takes it
-/// over: a hundred, less what the owner changed in the meantime unheard.
+/// The least rise in an entry's version that its former owner sees when a Weave Net peer takes it over. Weave Net adds
+/// 100, but the owner may have made changes that nobody heard of.
 const TAKEOVER_STEP_MIN: u32 = 50;
 
 /// What a merge did.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Merged {
-    /// Whether our ring is another than before.
+    /// Whether our ring has changed.
     pub changed: bool,
-    /// What became ours, ascending.
+    /// The ranges that became ours, ascending.
     pub gained: Vec<Gain>,
-    /// What was ours, ascending. Nothing in it is in use.
+    /// The ranges that are no longer ours, ascending. None of their addresses is in use.
     pub lost: Vec<Range>,
     /// Entries left out because addresses in use here are at stake, ascending by token.
     pub contests: Vec<Contest>,
-    /// Whether we keep a part that was cut unheard and is another's by the ring received, which nobody knows yet.
+    /// Whether we keep a part that its former owner had donated without our knowledge. The received ring assigns it to
+    /// another peer, and no peer knows of our decision yet.
     pub has_overruled: bool,
-    /// Cuts that one of the rings has in a range of a later generation by the other, whose owner has to settle them.
+    /// Cuts that one ring has inside a range that is of a later generation in the other ring. The owner of that range
+    /// has to settle them.
     pub unheard: Vec<Cut>,
 }
 
 /// Addresses that became ours.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Gain {
-    /// Which.
+    /// The addresses.
     pub range: Range,
-    /// Whose they were by our ring; `None` if it was empty.
+    /// Their previous owner in our ring; `None` if it was empty.
     pub from: Option<PeerName>,
 }
 
@@ -55,7 +57,7 @@ pub struct Contest {
     /// What we would lose: ours by our ring, and at least one address is in use, here or perhaps at a rival. It reaches from
     /// the entry's token to the next; where that wraps there is one contest for either part.
     pub range: Range,
-    /// We.
+    /// Our peer name.
     pub ours: PeerName,
     /// Who owns it by the ring received.
     pub theirs: PeerName,
@@ -66,20 +68,18 @@ pub struct Contest {
     pub is_lost: bool,
     /// Whether that is so because the range was taken over from us.
     pub is_taken_over: bool,
-    /// The whole matter, in the words of Weave Net.
+    /// The description of the conflict, in Weave Net's wording.
     pub text: String,
 }
 
 impl Ring {
-    /// Entries of ours that by the entries a peer told, once they are merged, are its own in the same or an earlier generation, but not the
-    /// first: both took the range over, and our word stands.
+    /// Returns contests for our entries that the rival's ring, already merged, assigns to the rival in the same or an
+    /// earlier generation other than the first. Both peers took such a range over, and our entry wins.
     pub(crate) fn rivalled_by(&self, rival: PeerName, theirs: &[Entry]) -> Vec<Contest> {
         let ours = self.segments().filter(|(_, owner)| *owner == self.us);
         let contest = |(range, _): (Range, PeerName)| {
-            let (mine, their) = (
-                around(&self.entries, range.start)?,
-                around(theirs, range.start)?,
-            );
+            let mine = around(&self.entries, range.start)?;
+            let their = around(theirs, range.start)?;
             (their.peer == rival && self.is_rival_word(range.start, their.version)).then(|| {
                 Contest {
                     range,
@@ -95,26 +95,29 @@ impl Ring {
         ours.filter_map(contest).collect()
     }
 
-    /// Merges a ring received. `is_free` says whether no address of a range of ours is in use.
+    /// Merges a received ring. `is_free` returns whether all addresses of a range of ours are unused.
     pub fn merge(
         &mut self,
         theirs: &wire::ipam::Ring,
         is_free: impl Fn(Range) -> bool,
     ) -> Result<Merged, RingError> {
         self.check_received(theirs)?;
-        // Almost always it is the ring we have.
+        // The received ring is almost always the same as ours.
         let knows_seeds = theirs.seeds.is_empty() || !self.seeds.is_empty();
         let is_known = theirs.entries == *self.entries && knows_seeds;
         if theirs.entries.is_empty() || is_known {
             return Ok(Merged::default());
         }
+
         let said = with_remains(&theirs.entries, &self.entries);
         let mut walk = Walk::new(self, is_free);
         let entries = walk.run(&said);
-        let (contests, has_overruled) = (walk.contests, walk.has_overruled);
+        let contests = walk.contests;
+        let has_overruled = walk.has_overruled;
         if entries.len() > ENTRIES_MAX {
             return Err(RingError::TooManyEntries(entries.len()));
         }
+
         let seeds = if self.seeds.is_empty() {
             theirs.seeds.clone()
         } else {
@@ -126,6 +129,7 @@ impl Ring {
             ..Self::new(self.universe, self.us)
         };
         after.assert_invariants();
+
         let (gained, lost) = self.difference(&after);
         let changed = *self != after;
         let mut unheard = Vec::new();
@@ -134,6 +138,7 @@ impl Ring {
             unheard.extend(after.unheard_cuts(&said, &self.entries));
             unheard.extend(after.unheard_cuts(&self.entries, &said));
         }
+
         *self = after;
         Ok(Merged {
             changed,
@@ -145,12 +150,14 @@ impl Ring {
         })
     }
 
-    /// Of the two rings that this one was merged from: what `one` has cut out of a range that by the `other` is somebody
-    /// else's, in a later generation. Entries that follow each other in one such range are one cut.
-    fn unheard_cuts(&self, one: &[Entry], other: &[Entry]) -> Vec<Cut> {
-        let (mut cuts, mut last) = (Vec::<Cut>::new(), None);
-        for entry in one {
-            let taken = around(other, entry.token).filter(|taken| {
+    /// Returns the cuts that `with_cuts` has inside ranges that `with_takeover` assigns to another peer in a later
+    /// generation. These are the two rings that this one was merged from. Consecutive entries in one such range count
+    /// as one cut.
+    fn unheard_cuts(&self, with_cuts: &[Entry], with_takeover: &[Entry]) -> Vec<Cut> {
+        let mut cuts = Vec::<Cut>::new();
+        let mut last = None;
+        for entry in with_cuts {
+            let taken = around(with_takeover, entry.token).filter(|taken| {
                 let is_earlier = entry.version < first_of_generation(taken.version);
                 is_earlier && taken.token != entry.token && taken.peer != entry.peer
             });
@@ -159,6 +166,7 @@ impl Ring {
             let Some((taken, index)) = found else {
                 continue;
             };
+
             match cuts.last_mut() {
                 Some(cut) if before == last && cut.token + cut.size == entry.token => {
                     cut.size += self.distance(index);
@@ -175,10 +183,11 @@ impl Ring {
         cuts
     }
 
-    /// What must hold before anything is taken, in the order of docs/protocol/ipam.md 2.2.
+    /// Validates a received ring, in the order of docs/protocol/ipam.md 2.2.
     fn check_received(&self, theirs: &wire::ipam::Ring) -> Result<(), RingError> {
         let range = Range::new(theirs.start, theirs.end);
         check(range, &theirs.entries)?;
+
         let is_seeded = !theirs.seeds.is_empty() && !self.seeds.is_empty();
         if is_seeded && theirs.seeds != self.seeds {
             return Err(RingError::DifferentSeeds {
@@ -186,6 +195,7 @@ impl Ring {
                 ours: self.seeds.clone(),
             });
         }
+
         if range != self.universe {
             return Err(RingError::DifferentRange {
                 received: range,
@@ -195,18 +205,19 @@ impl Ring {
         Ok(())
     }
 
-    /// What we own in `after` and not here, and the reverse.
+    /// Returns the ranges that we gain and lose from this ring to `after`.
     fn difference(&self, after: &Self) -> (Vec<Gain>, Vec<Range>) {
         let us = self.us;
         let unowned = (self.universe, None);
         let before = self.segments().map(|(range, owner)| (range, Some(owner)));
         let mut before = before.chain(self.is_empty().then_some(unowned)).peekable();
         let mut after = after.segments().peekable();
+
         let mut gained: Vec<Gain> = Vec::new();
         let mut lost: Vec<Range> = Vec::new();
-        while let (Some((old, from)), Some((new, to))) = (before.peek(), after.peek()) {
-            let (old, from, new, to) = (*old, *from, *new, *to);
+        while let (Some(&(old, from)), Some(&(new, to))) = (before.peek(), after.peek()) {
             let range = Range::new(old.start.max(new.start), old.end.min(new.end));
+
             if to == us && from != Some(us) {
                 match gained.last_mut() {
                     Some(last) if last.range.end == range.start && last.from == from => {
@@ -221,6 +232,7 @@ impl Ring {
                     _ => lost.push(range),
                 }
             }
+
             if old.end == range.end {
                 before.next();
             }
@@ -282,15 +294,19 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         let (Some(first), Some(last)) = (ours.first(), ours.last()) else {
             return theirs.to_vec();
         };
+
         // What is below our first token is cut out of our last entry, like what is above its token.
         let below = theirs.partition_point(|e| e.token < first.token);
         let (below, mut rest) = theirs.split_at(below);
-        let (generations, below_count) = (self.generations(theirs), below.len());
+        let generations = self.generations(theirs);
+        let below_count = below.len();
+
         self.pass(first.token);
         for (entry, generation) in below.iter().zip(&generations).rev() {
             self.consider_new(*entry, last.peer, *generation);
         }
         let below = std::mem::take(&mut self.entries);
+
         self.wrap();
         for mine in ours.iter().rev() {
             while let Some((entry, before)) = rest.split_last()
@@ -309,10 +325,12 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             };
             self.keep(entry);
         }
+
         if let Some((token, count)) = self.given_up {
             let token = Ipv4Addr::from_bits(token);
             tracing::info!(%token, count, "ring: repair inconsistent data by accepting token");
         }
+
         self.entries.extend(below);
         self.entries.reverse();
         self.contests.sort_by_key(|c| c.range);
@@ -330,7 +348,9 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
                 0
             }
         };
-        let (mut found, mut around) = (Vec::with_capacity(theirs.len()), 0);
+
+        let mut found = Vec::with_capacity(theirs.len());
+        let mut around = 0;
         // Twice: what is below the first token is cut out of the last entry.
         for _ in 0..2 {
             found.clear();
@@ -340,7 +360,8 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
                     around = of_ours(mine);
                 }
                 found.push(around);
-                // We said that and forgot it, or will say it from now on; or it is another's, who may cut it.
+                // Either the entry is ours, forgotten or about to be adopted, or it belongs to another peer, which may
+                // cut it.
                 let is_others = entry.peer != us && first_of_generation(entry.version) >= around;
                 around = if is_others {
                     0
@@ -353,22 +374,24 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         found
     }
 
-    /// An entry of theirs whose token we do not have, cut out of one of `owner` of this generation.
+    /// Merges a received entry whose token we do not have. It is cut out of an entry of `owner` in this generation.
     ///
-    /// If that is ours and of a later generation, it was taken over from somebody who had cut it unheard. We
-    /// agree to the cut where we use nothing, and else say that we took that over too, in our generation.
+    /// If that entry is ours and of a later generation, we took it over from a peer that had cut it without our
+    /// knowledge. We accept the cut if we use none of its addresses, and otherwise take it over too, in our generation.
     fn consider_new(&mut self, mut theirs: Entry, owner: PeerName, generation: u32) {
         let is_ours = owner == self.ring.us;
         let is_old = is_ours && first_of_generation(theirs.version) < generation;
         let is_taken = is_ours && theirs.peer != self.ring.us;
         let is_used = is_taken && !self.is_free_from(theirs.token);
         let token = Ipv4Addr::from_bits(theirs.token);
+
         if is_old {
             theirs.version = generation;
         }
         if is_old && is_taken && !is_used {
             tracing::debug!(%token, peer = %theirs.peer, "a peer has this range since before we took it over");
         }
+
         if is_old && is_used {
             tracing::debug!(%token, peer = %theirs.peer, "we use a range that was cut unheard");
             theirs.peer = self.ring.us;
@@ -376,6 +399,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             self.has_overruled = true;
             return self.keep(theirs);
         }
+
         if is_used {
             let text = format!(
                 "Peer {} says it owns the IP range from {}, which I think I own",
@@ -388,15 +412,16 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             self.said = self.end_at(theirs.token);
             return;
         }
+
         if is_taken {
             self.give_up(theirs.token);
         }
         self.keep(theirs);
     }
 
-    /// Their entry of a token we have, as reporting no more than it has. If it is ours and said more, its teller has
-    /// not heard that our range was cut, and ours has to be the newer word: of two equal versions a Weave Net peer
-    /// believes the one with more free addresses, and then refuses the whole ring because there are too many.
+    /// Returns their entry for a token that we have too, with its free count clipped. If the entry is ours and reported
+    /// too much, the sender has not heard that our range was cut, so the version is raised: between equal versions a
+    /// Weave Net peer believes the higher free count, and then rejects the whole ring because that count is too high.
     fn renewed(&self, mine: Entry, theirs: Entry) -> Entry {
         let clipped = self.clipped(theirs);
         let is_ours = [mine.peer, theirs.peer] == [self.ring.us; 2];
@@ -418,6 +443,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             }
             return rank_max(mine, theirs);
         }
+
         let [ours, their] = [mine, theirs].map(|entry| first_of_generation(entry.version));
         if theirs.peer != mine.peer && ours != their && ours.min(their) > 0 {
             tracing::trace!("two successors of different generations");
@@ -426,8 +452,9 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             tracing::trace!("an older word about our entry");
             return mine;
         }
+
         if theirs.peer == mine.peer {
-            // We did that and forgot it. The content is ours to say; the version must beat theirs.
+            // We made this change and forgot it. Our content stands, and its version must beat theirs.
             let is_newer = theirs.version > mine.version;
             if is_newer {
                 tracing::trace!("a word of ours that we forgot");
@@ -435,6 +462,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             let version = theirs.version.saturating_add(u32::from(is_newer));
             return Entry { version, ..mine };
         }
+
         let winner = rank_max(mine, theirs);
         let is_lost = winner == theirs;
         let is_tie = !is_lost && theirs.version == mine.version;
@@ -446,15 +474,17 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             version: mine.version.saturating_add(u32::from(is_tie)),
             ..mine
         };
+
         if !self.is_free_from(mine.token) {
             let text = contest_text(mine, theirs);
             let step = theirs.version - mine.version;
-            // From us, or by somebody else too.
+            // The range was taken over from us, or another peer took it over as well.
             let is_later = first_of_generation(theirs.version) > 0;
             let is_taken_over = is_lost && (is_later || step >= TAKEOVER_STEP_MIN);
             self.contest(theirs, (is_lost, is_taken_over), &text);
             return kept;
         }
+
         if is_lost {
             self.give_up(mine.token);
             return theirs;
@@ -504,13 +534,14 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         }
     }
 
-    /// What comes next ends here.
+    /// Makes the next entry of the walk end at this token.
     fn pass(&mut self, token: u32) {
         self.kept = self.end_at(token);
         self.said = self.kept;
     }
 
-    /// What comes next ends at the end of the universe, and then where the last one began.
+    /// Makes the next entry of the walk wrap: it runs to the end of the universe, and on to where the previous one
+    /// began.
     fn wrap(&mut self) {
         let end = self.ring.universe.end;
         let around = |tail: u32| End { head: end, tail };
@@ -531,12 +562,14 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
     }
 }
 
-/// What others say, with [`remains`] on either side given to who took them over. Borrowed if both know one generation only.
+/// Returns the received entries, with the [`remains`] in either ring assigned to the peer that took them over. Borrowed
+/// if both rings have only the first generation.
 fn with_remains<'a>(theirs: &'a [Entry], ours: &[Entry]) -> Cow<'a, [Entry]> {
     let is_first_generation = |entry: &Entry| first_of_generation(entry.version) == 0;
     if theirs.iter().chain(ours).all(is_first_generation) {
         return Cow::Borrowed(theirs);
     }
+
     let mut said: BTreeMap<u32, Entry> = theirs.iter().map(|entry| (entry.token, *entry)).collect();
     let remains = remains(theirs, ours).chain(remains(ours, theirs));
     let remains = remains.inspect(|entry| {
@@ -547,15 +580,16 @@ fn with_remains<'a>(theirs: &'a [Entry], ours: &[Entry]) -> Cow<'a, [Entry]> {
     Cow::Owned(said.into_values().collect())
 }
 
-/// What peers kept in ranges that were taken over from them, behind cuts that who took over never heard of: it goes
-/// with the range. `one` ring has them, the `other` one knows of the takeover.
-fn remains(one: &[Entry], other: &[Entry]) -> impl Iterator<Item = Entry> {
-    one.iter().filter_map(|cut| {
-        let taken = around(other, cut.token)?;
+/// Returns entries that assign the remains of a removed peer to the peer that took over its range. Remains are parts
+/// that the removed peer kept behind cuts that its successor never heard of. `with_cuts` has these parts, and
+/// `with_takeover` knows of the takeover.
+fn remains(with_cuts: &[Entry], with_takeover: &[Entry]) -> impl Iterator<Item = Entry> {
+    with_cuts.iter().filter_map(|cut| {
+        let taken = around(with_takeover, cut.token)?;
         let generation = first_of_generation(taken.version);
         let is_lost = taken.peer != cut.peer && first_of_generation(cut.version) < generation;
         let was_whole = is_lost && {
-            let before = around(one, taken.token)?;
+            let before = around(with_cuts, taken.token)?;
             before.peer == cut.peer && first_of_generation(before.version) < generation
         };
         (taken.token != cut.token && was_whole).then_some(Entry {
@@ -567,7 +601,7 @@ fn remains(one: &[Entry], other: &[Entry]) -> impl Iterator<Item = Entry> {
     })
 }
 
-/// The entry everybody believes in the end.
+/// Returns the entry on which all peers converge.
 fn rank_max(a: Entry, b: Entry) -> Entry {
     let rank = |e: &Entry| (e.version, e.free, Reverse(e.peer));
     if rank(&b) > rank(&a) { b } else { a }

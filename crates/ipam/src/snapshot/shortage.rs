@@ -31,16 +31,18 @@ impl Shares {
         if owners.is_empty() {
             return None;
         }
+
         owners.remove(&us);
         let (reachable, unreachable): (Vec<_>, Vec<_>) = owners
             .into_iter()
             .filter(|(_, free)| free.most > 0)
             .partition(|(peer, _)| self.known.contains(peer));
+
         let is_certain = reachable.is_empty();
-        let is_probable = refused_at.is_some() && reachable.iter().all(|(_, it)| it.least == 0);
+        let is_probable = refused_at.is_some() && reachable.iter().all(|(_, free)| free.least == 0);
         (is_certain || is_probable).then(|| Shortage {
             subnet,
-            unreachable: Vec::from_iter(unreachable.iter().map(|(peer, it)| (*peer, it.most))),
+            unreachable: Vec::from_iter(unreachable.iter().map(|(peer, free)| (*peer, free.most))),
             refused_at,
             is_certain,
         })
@@ -54,9 +56,11 @@ impl Shares {
             let Some(hosts) = range.intersection(subnet.host_range()) else {
                 continue;
             };
+
             let found = entries.binary_search_by_key(&range.start, |entry| entry.token);
             let reported = found.map_or(last, |index| entries[index].free);
             let without = |others: u32| reported.saturating_sub(others).min(hosts.size());
+
             // The first and the last address of a subnet count as free, but are never allocated.
             let with_ends = range.intersection(subnet.range()).unwrap_or(hosts);
             let free = owners.entry(peer).or_default();
@@ -78,14 +82,14 @@ mod tests {
     fn addresses_in_use_elsewhere_in_an_entry_do_not_prove_that_a_subnet_is_full() {
         let [us, owner] = [1, 2].map(PeerName::from_u64);
         let [whole, part]: [Subnet; 2] =
-            ["10.32.0.0/24", "10.32.0.16/28"].map(|it| it.parse().unwrap());
+            ["10.32.0.0/24", "10.32.0.16/28"].map(|text| text.parse().unwrap());
         let shortage = |free, subnet, refused_at| {
             let mut ring = Ring::new(whole.range(), owner);
             ring.claim_for_peers(&[owner]);
             ring.report_free(|_| free);
             let known = Arc::new([us, owner].into());
             let found = Shares { ring, known }.shortage(us, subnet, refused_at);
-            found.map(|it| it.is_certain)
+            found.map(|shortage| shortage.is_certain)
         };
         #[expect(
             clippy::disallowed_methods,

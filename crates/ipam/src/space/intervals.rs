@@ -18,6 +18,7 @@ impl Intervals {
         if range.start >= range.end {
             return;
         }
+
         let Range { mut start, mut end } = range;
         if let Some((&before, &until)) = self.ends.range(..=start).next_back()
             && until >= start
@@ -25,6 +26,7 @@ impl Intervals {
             start = before;
             end = end.max(until);
         }
+
         while let Some((&next, &until)) = self.ends.range(start..=end).next() {
             self.ends.remove(&next);
             self.total -= u64::from(until - next);
@@ -136,6 +138,7 @@ pub(super) fn all_but(range: Range, parts: impl Iterator<Item = Range>) -> Vec<R
         }
         start = part.end;
     }
+
     if start < range.end {
         gaps.push(Range {
             start,

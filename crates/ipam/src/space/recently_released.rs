@@ -152,7 +152,8 @@ mod tests {
 
     #[test]
     fn only_the_latest_releases_are_remembered() {
-        let (mut resting, range) = (Resting::default(), Range::new(1, 10_000));
+        let mut resting = Resting::default();
+        let range = Range::new(1, 10_000);
         (1..=4096).for_each(|address| resting.note_release(address));
         assert_eq!(resting.longest_free(&space(range), range, None), Some(4097));
         resting.note_release(4097);

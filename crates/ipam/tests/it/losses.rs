@@ -252,7 +252,7 @@ proptest! {
         hosts in prop::collection::btree_map(1_u8..128, any::<bool>(), 1..8),
     ) {
         let [taken, inherited] = [true, false].map(|is_takers| {
-            let hosts = hosts.iter().filter(|(_, whose)| **whose == is_takers);
+            let hosts = hosts.iter().filter(|(_, belongs_to_taker)| **belongs_to_taker == is_takers);
             hosts.map(|(host, _)| cidr(&format!("10.32.0.{host}/24"))).collect::<BTreeSet<_>>()
         });
         let mut c = cluster();

@@ -9,8 +9,8 @@ use wire::ipam::{Entry, GossipState, Ring, encode_state};
 use wire::message::Delivery;
 
 /// The ring of one peer, as it would say it, with some entries changed.
-fn lie(c: &Cluster, of: u8, change: impl Fn(&mut Entry)) -> Vec<u8> {
-    let state = c.peers[&of].ipam.gossip_state().unwrap();
+fn lie(c: &Cluster, peer: u8, change: impl Fn(&mut Entry)) -> Vec<u8> {
+    let state = c.peers[&peer].ipam.gossip_state().unwrap();
     let mut state = wire::ipam::decode_state(&state).unwrap();
     let entries = &mut state.ring.as_mut().unwrap().entries;
     entries.iter_mut().for_each(change);

@@ -381,7 +381,7 @@ fn requests_wait_for_the_check_of_the_peer_name_and_follow_its_result() {
         c.at(1, |ipam, now| ipam.handle_pause(true, now));
         let requests = [allocate("b"), cluster::claim("c", "10.32.0.9/12")];
         let tickets = requests.map(|request| c.ask(1, request));
-        assert!(tickets.iter().all(|it| c.answer(1, *it).is_none()));
+        assert!(tickets.iter().all(|ticket| c.answer(1, *ticket).is_none()));
         let copy = is_taken.then(|| cluster::copy_of(1));
         c.at(1, |ipam, now| ipam.handle_namesake(copy, now));
         c.at(1, |ipam, now| ipam.handle_pause(false, now));

@@ -187,8 +187,8 @@ fn who_takes_free_addresses_one_by_one_does_not_get_far() {
     let first = c.config_of(1).universe.base();
     for second in 0..60 {
         for n in 0..30 {
-            let one = Range::single(first + 1 + second * 30 + n);
-            let request = Unicast::SpaceRequest(one).encode();
+            let single = Range::single(first + 1 + second * 30 + n);
+            let request = Unicast::SpaceRequest(single).encode();
             c.deliver(1, Delivery::Unicast(name(HOARDER)), &request);
         }
         c.pass_secs(1);

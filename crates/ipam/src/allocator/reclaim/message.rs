@@ -1,4 +1,4 @@
-//! What Wefts say on [`crate::WEFT_CHANNEL`]: votes about peers that are gone.
+//! The messages that Weft peers send on [`crate::WEFT_CHANNEL`] to vote on peers that are gone.
 //!
 //! ```text
 //! version 1 | kind 1 | victim 6 | epoch 4 | round 8 | by kind
@@ -12,6 +12,15 @@ use wire::PeerName;
 
 /// Version of the format.
 const VERSION: u8 = 1;
+
+// The second byte of a message says which kind of body it has.
+const KIND_PREPARE: u8 = 0;
+const KIND_PROMISE: u8 = 1;
+const KIND_ACCEPT: u8 = 2;
+const KIND_ACCEPTED: u8 = 3;
+const KIND_REFUSED: u8 = 4;
+const KIND_DECIDED: u8 = 5;
+
 /// Highest round that is believed, so that nobody can make the next one impossible.
 const ROUND_MAX: u64 = 1 << 48;
 
@@ -51,13 +60,14 @@ pub(super) enum Body {
 impl Message {
     pub(super) fn encode(self) -> Vec<u8> {
         let kind = match self.body {
-            Body::Prepare => 0,
-            Body::Promise(_) => 1,
-            Body::Accept(_) => 2,
-            Body::Accepted => 3,
-            Body::Refused => 4,
-            Body::Decided(_) => 5,
+            Body::Prepare => KIND_PREPARE,
+            Body::Promise(_) => KIND_PROMISE,
+            Body::Accept(_) => KIND_ACCEPT,
+            Body::Accepted => KIND_ACCEPTED,
+            Body::Refused => KIND_REFUSED,
+            Body::Decided(_) => KIND_DECIDED,
         };
+
         let mut bytes = vec![VERSION, kind];
         bytes.extend(self.victim.to_bytes());
         bytes.extend(self.epoch.to_be_bytes());
@@ -82,15 +92,17 @@ impl Message {
         let victim = PeerName::from_bytes(take(&mut rest)?);
         let epoch = u32::from_be_bytes(take(&mut rest)?);
         let round = take_round(&mut rest)?;
+
         let body = match kind {
-            0 => Body::Prepare,
-            1 => Body::Promise(take_accepted(&mut rest)?),
-            2 => Body::Accept(PeerName::from_bytes(take(&mut rest)?)),
-            3 => Body::Accepted,
-            4 => Body::Refused,
-            5 => Body::Decided(PeerName::from_bytes(take(&mut rest)?)),
+            KIND_PREPARE => Body::Prepare,
+            KIND_PROMISE => Body::Promise(take_accepted(&mut rest)?),
+            KIND_ACCEPT => Body::Accept(PeerName::from_bytes(take(&mut rest)?)),
+            KIND_ACCEPTED => Body::Accepted,
+            KIND_REFUSED => Body::Refused,
+            KIND_DECIDED => Body::Decided(PeerName::from_bytes(take(&mut rest)?)),
             _ => return None,
         };
+
         let message = Self {
             victim,
             epoch,

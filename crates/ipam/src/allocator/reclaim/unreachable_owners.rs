@@ -86,7 +86,8 @@ impl Victims {
             let accepted = match vote.accepted {
                 None => None,
                 Some(row) => {
-                    let (round, proposer) = (row.round, name(&row.proposer)?);
+                    let round = row.round;
+                    let proposer = name(&row.proposer)?;
                     Some((Ballot { round, proposer }, name(&row.heir)?))
                 }
             };
