@@ -170,6 +170,7 @@ impl Responder {
             write_failure(message, ResponseCode::Refused, "", &mut self.reply);
             return QueryAction::Reply(&self.reply);
         }
+
         let limit = match transport {
             Transport::Datagram => query.response_limit(transport).min(DATAGRAM_BYTES_MAX),
             Transport::Stream => query.response_limit(transport),
@@ -211,6 +212,7 @@ impl Responder {
             Subject::NoAddress => kind == QueryType::Ptr,
             Subject::Elsewhere => false,
         };
+
         if !is_ours
             && matches!(
                 scope,
@@ -263,7 +265,8 @@ impl Responder {
         (below, form): (&[u8], Form),
         limit: usize,
     ) -> QueryAction<'_> {
-        let (kind, (found, choice)) = (query.query_type(), zone.resolve(below));
+        let kind = query.query_type();
+        let (found, choice) = zone.resolve(below);
         match found {
             // In a delegation query, a single label such as `com` means a top-level domain.
             ZoneLookup::NxDomain
@@ -298,6 +301,7 @@ impl Responder {
         } else {
             limit / ADDRESS_BYTES + 1
         };
+
         let selected = self.selected.iter();
         match (found, kind) {
             (ZoneLookup::Addresses(_), QueryType::Aaaa) => {
@@ -346,6 +350,7 @@ impl Responder {
             let form = Form::WithDomain;
             return Subject::Name { below, form };
         }
+
         if let Some(below) = key.strip_prefix(self.reverse.key.as_bytes()) {
             return match reverse_address(below) {
                 Some(address) => Subject::Address(address),
@@ -354,6 +359,7 @@ impl Responder {
                 None => Subject::NoAddress,
             };
         }
+
         if let Some(address) = key
             .strip_prefix(self.reverse_ipv6.key.as_bytes())
             .and_then(reverse_ipv6_address)
@@ -363,6 +369,7 @@ impl Responder {
                 return Subject::Ipv6Address(ipv4);
             }
         }
+
         // A single label is looked up in our domain, for resolvers that append no search domain. Some append none to a
         // name with a dot, such as `one.web`.
         if Labels(key).count() == 1 || Choice::precedes_single_label(key) {

@@ -103,10 +103,12 @@ impl Clock {
             }
             return;
         }
+
         self.agreeing.remove(&peer);
         let skew = ClockSkew { peer, theirs, ours };
         if self.skewed.insert(peer, skew).is_none() {
-            let (secs, limit) = (ahead.unsigned_abs(), SKEW_MAX_SECS);
+            let secs = ahead.unsigned_abs();
+            let limit = SKEW_MAX_SECS;
             warn!(
                 %peer,
                 theirs,

@@ -135,6 +135,7 @@ impl<'a> Query<'a> {
         if message.header().opcode() != Opcode::QUERY {
             return Err(QueryError::Unsupported);
         }
+
         let question = message.sole_question().map_err(|_| QueryError::Malformed)?;
         let edns = if message.header_counts().arcount() == 0 {
             None
@@ -145,6 +146,7 @@ impl<'a> Query<'a> {
                 dnssec_ok: opt.dnssec_ok(),
             })
         };
+
         let query = Self {
             message,
             question,
@@ -226,7 +228,8 @@ impl<'q, 't> Reply<'q, 't> {
 
     /// Completes the response with as many A records as fit, and sets the TC bit if some do not.
     pub(crate) fn finish_with_addresses(mut self, addresses: &[Ipv4Addr]) {
-        let (owner, ttl) = (self.query.question.qname(), self.ttl);
+        let owner = self.query.question.qname();
+        let ttl = self.ttl;
         let mut records = addresses
             .iter()
             .map(|address| (owner, ttl, A::new(*address)));
@@ -236,8 +239,11 @@ impl<'q, 't> Reply<'q, 't> {
 
     /// Like [`finish_with_addresses`](Self::finish_with_addresses), with AAAA records.
     pub(crate) fn finish_with_ipv6_addresses(mut self, addresses: &[Ipv6Addr]) {
-        let (owner, ttl) = (self.query.question.qname(), self.ttl);
-        let mut records = addresses.iter().map(|it| (owner, ttl, Aaaa::new(*it)));
+        let owner = self.query.question.qname();
+        let ttl = self.ttl;
+        let mut records = addresses
+            .iter()
+            .map(|address| (owner, ttl, Aaaa::new(*address)));
         let is_whole = records.all(|record| self.answers.push(record).is_ok());
         self.finish(is_whole);
     }
@@ -347,6 +353,7 @@ pub(crate) fn write_query_error(message: &[u8], error: QueryError, bytes: &mut V
     let Ok(message) = Message::from_slice(message) else {
         return false;
     };
+
     let mut reply = begin(bytes);
     let asked = message.header();
     let header = reply.header_mut();
@@ -356,6 +363,7 @@ pub(crate) fn write_query_error(message: &[u8], error: QueryError, bytes: &mut V
     header.set_rd(asked.rd());
     header.set_ra(true);
     header.set_rcode(outcome.code());
+
     if error == QueryError::BadEdnsVersion {
         // The OPT record fits, because the message has nothing else.
         let _ = reply.additional().opt(|opt| {
@@ -376,6 +384,9 @@ const fn exclusive(limit: usize) -> usize {
     limit + 1
 }
 
+/// The size of the code that precedes the text in an Extended DNS Error option (RFC 8914).
+const INFO_CODE_BYTES: u16 = 2;
+
 /// Adds our OPT record if the query had one, with the reason for a failure if that fits.
 fn end(
     edns: Option<Edns>,
@@ -386,6 +397,7 @@ fn end(
     let Some(edns) = edns else {
         return;
     };
+
     additional.set_push_limit(exclusive(limit));
     let reason = reason.get(..REASON_BYTES_MAX).unwrap_or(reason);
     let _ = additional.opt(|opt| {
@@ -394,7 +406,9 @@ fn end(
         if reason.is_empty() {
             return Ok(());
         }
-        let length = u16::try_from(reason.len() + 2).unwrap_or(2);
+
+        let length =
+            u16::try_from(reason.len() + usize::from(INFO_CODE_BYTES)).unwrap_or(INFO_CODE_BYTES);
         opt.push_raw_option(OptionCode::EXTENDED_ERROR, length, |target| {
             use domain::dep::octseq::OctetsBuilder;
             let code = ExtendedErrorCode::NO_REACHABLE_AUTHORITY.to_int();

@@ -223,6 +223,7 @@ impl OriginTable {
         let Some(known) = self.entries.get(&key) else {
             return MergeOutcome::Newer(self.put(key, revision, now));
         };
+
         let both_dead = !revision.is_live() && !known.revision.is_live();
         if both_dead && revision.version == known.revision.version {
             // Peers may date a tombstone differently. It still ages from when it first arrived.
@@ -234,6 +235,7 @@ impl OriginTable {
             }
             return MergeOutcome::Same;
         }
+
         match revision.cmp(&known.revision) {
             Ordering::Less => MergeOutcome::Older(*known),
             Ordering::Equal => MergeOutcome::Same,
@@ -256,6 +258,7 @@ impl OriginTable {
             is_expired: false,
         };
         let old = Arc::make_mut(&mut self.entries).insert(key.clone(), state);
+
         if let Some(old) = old.filter(|old| old.revision.is_live()) {
             self.live -= 1;
             self.hash = self.hash.wrapping_sub(old.digest);
@@ -264,6 +267,7 @@ impl OriginTable {
             self.live += 1;
             self.hash = self.hash.wrapping_add(state.digest);
         }
+
         match (lived, self.is_live(&key)) {
             (false, true) => Some(ZoneChange::Added(key.record(self.origin))),
             (true, false) => Some(ZoneChange::Removed(key.record(self.origin))),

@@ -262,6 +262,7 @@ impl Registry {
             let limit = CONTAINER_BYTES_MAX;
             return Err(AddError::LongContainer { limit });
         }
+
         let key = EntryKey {
             hostname,
             container: container.into(),
@@ -275,6 +276,7 @@ impl Registry {
             }
             return Ok(());
         }
+
         let own = &self.tables[&self.us].table;
         // The first spelling is kept, because Weave Net mishandles two spellings of one entry.
         let revived = own.get(&key).map(|state| (key.clone(), state));
@@ -288,6 +290,7 @@ impl Registry {
             }
             None => (key, self.version_floor),
         };
+
         self.log(format_args!(
             "adding entry for {}: {} -> {address}",
             key.container, key.hostname
@@ -295,6 +298,7 @@ impl Registry {
         self.remember(&key, is_manual);
         let tombstone = 0;
         self.change_own(key.clone(), Revision { version, tombstone }, now);
+
         self.add_marker(&key, now);
         if self.withheld.contains_key(&key.container) {
             self.update_held(now);
@@ -315,8 +319,10 @@ impl Registry {
                 && container.as_deref().is_none_or(|id| *id == *key.container)
                 && address.is_none_or(|address| address == key.address)
         };
+
         let count = self.delete_suspended(is_meant) + self.delete_own(is_meant, now).len();
         self.update_held(now);
+
         if count > 0 {
             let shown = |text: Option<String>| text.unwrap_or_else(|| "*".to_owned());
             self.log(format_args!(
@@ -347,6 +353,7 @@ impl Registry {
         };
         let outdated: Vec<Registration> =
             live.chain(suspended.cloned()).filter(is_outdated).collect();
+
         for (hostname, container, address) in outdated {
             let remove = RemoveNames {
                 hostname: Some(hostname),
@@ -362,6 +369,7 @@ impl Registry {
         self.delete_suspended(|key| *key.container == *container);
         self.suspended.remove(container);
         self.withheld.remove(container);
+
         for key in self.delete_own(|key| *key.container == *container, now) {
             let EntryKey {
                 hostname, address, ..
@@ -370,6 +378,7 @@ impl Registry {
                 "container {container} died; tombstoning entry {hostname} -> {address}"
             ));
         }
+
         self.update_held(now);
         self.finish(now);
     }
@@ -392,11 +401,13 @@ impl Registry {
             self.due.clock_wait = Some(now + CLOCK_WAIT);
             self.due.long_clock_wait = Some(now + LONG_CLOCK_WAIT);
         }
+
         let before = std::mem::replace(&mut self.mesh, mesh).peers;
         let has_neighbour = self.mesh.weft_neighbours + self.mesh.weave_neighbours > 0;
         self.doubts.handle_mesh(has_neighbour, now);
         self.follow_restarts(&before, now);
         self.show_and_hide(now);
+
         let peers = self.mesh.peers.iter();
         let new = peers.filter(|(name, incarnation)| {
             **name != self.us && **incarnation != 0 && before.get(name) != Some(incarnation)
@@ -406,14 +417,16 @@ impl Registry {
             let reminder = self.due.reminders.entry(now + REMIND_AFTER);
             reminder.or_default().extend(new);
         }
+
         let peers = &self.mesh.peers;
         self.clock.retain(|name| peers.contains_key(&name));
         self.finish(now);
     }
 
-    /// Names of peers that can be reached live, those of others are hidden.
+    /// Shows the names of reachable peers, and hides those of all others.
     fn show_and_hide(&mut self, now: Instant) {
-        let (secs, us) = (self.secs(now), self.us);
+        let secs = self.secs(now);
+        let us = self.us;
         for (name, held) in self.tables.iter_mut().filter(|(name, _)| **name != us) {
             let incarnation = self.mesh.peers.get(name).copied().unwrap_or_default();
             match held.hidden_since {
@@ -429,23 +442,27 @@ impl Registry {
                     held.hidden_since = None;
                     let has_restarted = held.incarnation != 0 && held.incarnation != incarnation;
                     self.doubts.handle_return(*name, has_restarted, now);
+
                     // A restarted peer announces its live names again.
                     if has_restarted {
                         self.entries -= held.table.len();
                         held.table.forget_until(since);
                         self.entries += held.table.len();
                     }
+
                     self.entries -= held.table.len();
                     self.unseen -= std::mem::take(&mut held.unseen);
                     for (key, revision) in std::mem::take(&mut held.early) {
                         held.table.merge(key, revision, secs);
                     }
                     self.entries += held.table.len();
+
                     let names = held.table.address_records();
                     self.changes.extend(names.map(ZoneChange::Added));
                 }
                 None | Some(_) => {}
             }
+
             if incarnation != 0 {
                 held.incarnation = incarnation;
             }
@@ -467,6 +484,7 @@ impl Registry {
         if is_due(self.due.long_clock_wait) {
             self.due.long_clock_wait = None;
         }
+
         self.end_lingering(now);
         self.doubts.handle_timeout(now);
         self.delete_leftovers(now);
@@ -508,7 +526,7 @@ impl Registry {
             domain: self.domain.clone(),
             tables: tables.collect(),
             skews: self.clock.skews(),
-            ipv6_prefix: self.markers.as_ref().and_then(|it| it.prefix),
+            ipv6_prefix: self.markers.as_ref().and_then(|markers| markers.prefix),
         }
     }
 
@@ -572,6 +590,7 @@ impl Registry {
         let meant: Vec<_> = meant
             .map(|(key, state)| (key.clone(), state.revision.version + 1))
             .collect();
+
         let tombstone = self.clock.unix_secs(now).max(1);
         for (key, version) in &meant {
             self.change_own(
@@ -633,6 +652,7 @@ impl Registry {
         self.changes
             .extend(self.doubts.take_change(&self.mesh.unreachable_by_frames));
         self.send_deferred(now);
+
         let mut untold = std::mem::take(&mut self.unsent).into_iter();
         loop {
             let entries: Vec<_> = untold.by_ref().take(gossip::BATCH).collect();
@@ -643,6 +663,7 @@ impl Registry {
             self.outputs
                 .push_back(NamesOutput::Broadcast { origin, entries });
         }
+
         let mut tables = self.tables.values();
         let is_passing = |held: &OriginState| {
             held.hidden_since.is_some() || held.table.live_count() < held.table.len()
@@ -655,7 +676,8 @@ impl Registry {
     /// Expires tombstones and hidden tables.
     fn sweep(&mut self, now: Instant) {
         self.due.sweep = None;
-        let (secs, us) = (self.secs(now), self.us);
+        let secs = self.secs(now);
+        let us = self.us;
         for (name, held) in &mut self.tables {
             if let Some(version) = held.table.expire_tombstones(secs)
                 && *name == us
@@ -663,11 +685,13 @@ impl Registry {
                 self.version_floor = self.version_floor.max(version + 1);
             }
         }
+
         let kept_secs = KEPT_FOR.as_secs();
         self.tables.retain(|_, held| {
             let hidden = held.hidden_since.map(|since| secs.saturating_sub(since));
             hidden.is_none_or(|hidden| u64::from(hidden) < kept_secs)
         });
+
         self.count();
         self.logged_full = false;
     }
@@ -695,14 +719,14 @@ impl Registry {
         info!("[nameserver {}] {text}", self.us);
     }
 
-    /// Returns whether there is room for an entry of another peer. Where there is none, some is made once a while, and
-    /// it is logged if that does not help.
+    /// Returns whether there is room for an entry of another peer. If there is none, it tries to make room, at most
+    /// once per sweep, and logs a warning if that fails.
     fn has_room(&mut self, origin: PeerName) -> bool {
         let is_free = |registry: &Self| {
             let held = registry.tables.get(&origin);
             let is_unseen = match held {
                 Some(held) => held.hidden_since.is_some(),
-                None => registry.mesh.peers.get(&origin).is_none_or(|of| *of == 0),
+                None => registry.mesh.peers.get(&origin).is_none_or(|uid| *uid == 0),
             };
             let has_place = match held {
                 // An unknown entry that others attribute to us becomes a tombstone at once.
@@ -713,12 +737,14 @@ impl Registry {
             let is_crowded = is_unseen && registry.unseen >= UNREACHABLE_ENTRIES_MAX;
             has_place && !is_crowded && registry.entries_of_others() < ENTRIES_MAX
         };
+
         if is_free(self) {
             return true;
         }
         if std::mem::replace(&mut self.logged_full, true) {
             return false;
         }
+
         if self.entries_of_others() >= ENTRIES_MAX {
             self.make_room();
         }
@@ -761,6 +787,7 @@ fn from_wire(entry: &nameserver::Entry) -> Option<(EntryKey, Revision)> {
         version: version.filter(|version| makes_sense && *version <= gossip::VERSION_MAX)?,
         tombstone: entry.tombstone,
     };
+
     // A normalised name would be a different entry to its sender.
     let hostname = Hostname::parse(&entry.hostname).ok();
     let key = EntryKey {

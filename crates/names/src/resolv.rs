@@ -100,7 +100,7 @@ pub fn candidates(name: &str, search: &[String]) -> Vec<Hostname> {
     let mut names = Vec::from_iter(search.map(|domain| format!("{name}.{domain}")));
     let at = if name.contains('.') { 0 } else { names.len() };
     names.insert(at, name.to_owned());
-    let valid = names.iter().filter_map(|it| Hostname::parse(it).ok());
+    let valid = names.iter().filter_map(|name| Hostname::parse(name).ok());
     valid.collect()
 }
 

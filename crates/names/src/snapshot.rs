@@ -98,9 +98,10 @@ impl NamesSnapshot {
             .tables
             .iter()
             .flat_map(|(_, entries)| markers_among(entries));
-        let markers = markers.filter(|it| Some(&it.hostname) == name.as_ref());
-        let marked = BTreeSet::from_iter(markers.map(|it| it.address));
+        let markers = markers.filter(|marker| Some(&marker.hostname) == name.as_ref());
+        let marked = BTreeSet::from_iter(markers.map(|marker| marker.address));
         let ipv6_address = |address| Some(self.ipv6_prefix?.address(*marked.get(&address)?));
+
         let tables = self.tables.iter();
         let all = tables.flat_map(|(origin, entries)| {
             let told = entries
@@ -116,9 +117,12 @@ impl NamesSnapshot {
                 tombstone: state.revision.tombstone,
             })
         });
+
         let mut all: Vec<RegistryEntry> = all.collect();
         // The sort is stable, so entries with the same name and origin keep their table's order.
-        all.sort_by(|one, two| (&one.hostname, one.origin).cmp(&(&two.hostname, two.origin)));
+        all.sort_by(|left, right| {
+            (&left.hostname, left.origin).cmp(&(&right.hostname, right.origin))
+        });
         all
     }
 }

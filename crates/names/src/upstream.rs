@@ -166,7 +166,7 @@ pub struct DnsForwarder<R> {
     free: Vec<usize>,
     /// The pending UDP queries by their bytes, for coalescing.
     same: HashMap<Arc<[u8]>, QuerySlot>,
-    /// How many wait at each address, and in all.
+    /// The number of waiting queries per client address. `held_count` is their sum.
     held: BTreeMap<IpAddr, usize>,
     held_count: usize,
     sweep_at: Option<Instant>,
@@ -216,6 +216,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let Some((id, _)) = message.split_first_chunk::<2>() else {
             return;
         };
+
         let origin = client.address;
         if let Some((server, is_new_loop)) = self.servers.take_probe(message, origin) {
             if is_new_loop {
@@ -223,6 +224,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             }
             return self.refuse(Waiting { client, id: *id }, message, "");
         }
+
         self.look_for_loops(now);
         let waiting = Waiting { client, id: *id };
         if let Some(reason) = self.servers.obstacle(origin) {
@@ -232,6 +234,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
                 self.fail(waiting, message, reason)
             };
         }
+
         let mut message: Arc<[u8]> = message.into();
         if let Some(bytes) = Arc::get_mut(&mut message) {
             bytes[..2].fill(0);
@@ -251,6 +254,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
                 return;
             }
         }
+
         if !self.hold(origin) {
             let reason = "too many questions wait for other resolvers";
             return self.fail(waiting, &message, reason);
@@ -259,6 +263,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             question.waiting.push(waiting);
             return;
         }
+
         let slot = self.put(PendingQuery {
             message: Arc::clone(&message),
             transport: waiting.client.transport,
@@ -275,6 +280,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             self.same.insert(message, slot);
         }
         self.sweep_at.get_or_insert(now + SWEEP_EVERY);
+
         self.ask_next(slot, now);
         let asked = self.questions[slot.index].1.as_ref();
         let asked = asked.map_or(&[][..], |question| &question.asked);
@@ -298,6 +304,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
                 return;
             }
         }
+
         self.ports.release(port, id);
         self.note_result(server, message);
         match purpose {
@@ -345,6 +352,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let Some(question) = self.question(slot) else {
             return;
         };
+
         match answer.filter(|answer| message::is_response_to(answer, &question.message)) {
             Some(answer) => {
                 self.note_result(server, answer);
@@ -365,13 +373,16 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         if self.sweep_at.is_none_or(|at| at > now) {
             return;
         }
+
         for index in 0..self.questions.len() {
             let generation = self.questions[index].0;
             let slot = QuerySlot { index, generation };
-            let (timeout, help_after) = (self.timeout, self.hedge_after());
+            let timeout = self.timeout;
+            let hedge_after = self.hedge_after();
             let Some(question) = self.question(slot) else {
                 continue;
             };
+
             if now >= question.asked_at + timeout {
                 self.give_up(slot);
             } else if now >= question.hedge_at
@@ -381,7 +392,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
                 self.reply(slot, &part);
             } else if now >= question.hedge_at {
                 // Counted from the query, the further servers are asked after 1 s and after 3 s.
-                question.hedge_at = now + 2 * help_after;
+                question.hedge_at = now + 2 * hedge_after;
                 let silent = question.asked.last().copied();
                 if let Some(server) = silent {
                     self.doubt(server, now);
@@ -389,10 +400,12 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
                 self.ask_next(slot, now);
             }
         }
+
         let doubted_before = now.checked_sub(self.hedge_after());
         while let Some(server) = doubted_before.and_then(|at| self.servers.doubted_before(at)) {
             self.miss(server, now);
         }
+
         self.ports.sweep(now, self.timeout, &mut self.outputs);
         self.look_for_loops(now);
         let is_idle = self.held_count == 0 && self.ports.is_empty();
@@ -412,7 +425,10 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
 
     /// Returns when to call [`probe_outages`](Self::probe_outages), or `None` while all resolvers respond.
     pub fn next_outage_probe(&self) -> Option<Instant> {
-        self.servers.outages().map(|(_, it)| it.probe_at).min()
+        self.servers
+            .outages()
+            .map(|(_, outage)| outage.probe_at)
+            .min()
     }
 
     /// Sends the probes that are due to suspected and dead resolvers. Forwarding does not depend on them.
@@ -498,7 +514,8 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         };
         question.asked.push(server);
         question.open += 1;
-        let (transport, message) = (question.transport, question.message.to_vec());
+        let transport = question.transport;
+        let message = question.message.to_vec();
         match transport {
             Transport::Datagram => self.send(server, message, Purpose::Query(slot), now),
             Transport::Stream => self.exchange(slot, server, message),
@@ -533,6 +550,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             return;
         };
         question.open = question.open.saturating_sub(1);
+
         let is_stream = question.transport == Transport::Stream;
         let can_take_more = question
             .waiting
@@ -564,7 +582,9 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let Some(question) = self.question(slot) else {
             return;
         };
-        let (open, asked, origin) = (question.open, question.asked.clone(), question.origin);
+        let open = question.open;
+        let asked = question.asked.clone();
+        let origin = question.origin;
         match self.servers.choose(&asked, origin) {
             Some(server) if !asked.contains(&server) => self.ask(slot, server, now),
             Some(_) | None if open == 0 => self.give_up(slot),
@@ -577,10 +597,12 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let Some(question) = self.question(slot) else {
             return;
         };
+
         let refusal = question.refusal.take().filter(|_| !is_loop);
         if let Some(answer) = question.part.take().or(refusal) {
             return self.reply(slot, &answer);
         }
+
         let Some(question) = self.take(slot) else {
             return;
         };

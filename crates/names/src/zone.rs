@@ -191,10 +191,8 @@ impl Zone {
     }
 
     fn add(&mut self, live: AddressRecord) {
-        let (key, replica) = (
-            NameKey::from_text(live.hostname.folded()),
-            Replica::live(&live),
-        );
+        let key = NameKey::from_text(live.hostname.folded());
+        let replica = Replica::live(&live);
         self.record_count += 1;
         *self
             .names
@@ -239,10 +237,8 @@ impl Zone {
     }
 
     fn remove(&mut self, live: AddressRecord) {
-        let (key, replica) = (
-            NameKey::from_text(live.hostname.folded()),
-            Replica::live(&live),
-        );
+        let key = NameKey::from_text(live.hostname.folded());
+        let replica = Replica::live(&live);
         let named = (live.address, Some(live.hostname));
         let Some(count) = self.names.get_mut(&named) else {
             return;
@@ -288,7 +284,8 @@ impl Zone {
 
     /// Looks a name up. If it does not exist, its leading labels may be a choice among the addresses of another.
     pub(crate) fn resolve(&self, mut below: &[u8]) -> (ZoneLookup<'_>, Choice) {
-        let (mut found, mut choice) = (self.find(below), Choice::default());
+        let mut found = self.find(below);
+        let mut choice = Choice::default();
         while found == ZoneLookup::NxDomain
             && let Some(shorter) = choice.take_label(below)
         {

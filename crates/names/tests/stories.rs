@@ -709,7 +709,7 @@ fn the_old_names_of_a_restarted_neighbour_go_sooner_than_those_of_a_distant_peer
     let removed = [900, 200, 1900].map(|millis| {
         story.pass(Duration::from_millis(millis));
         let told = story.take_told();
-        String::from_iter(told.iter().filter_map(|it| it.split('.').next()))
+        String::from_iter(told.iter().filter_map(|line| line.split('.').next()))
     });
     assert_eq!(removed, ["", "-near", "-far"]);
 }

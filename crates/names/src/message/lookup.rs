@@ -126,8 +126,11 @@ mod tests {
             assert_eq!(other, Err(LookupError::Unrelated));
             lookup.addresses(reply)
         };
-        let one = [Ipv4Addr::new(10, 32, 0, 0)];
-        assert_eq!(ask("ONE", Transport::Datagram).as_deref(), Ok(&one[..]));
+        let expected = [Ipv4Addr::new(10, 32, 0, 0)];
+        assert_eq!(
+            ask("ONE", Transport::Datagram).as_deref(),
+            Ok(&expected[..])
+        );
         let many = ask("many.weave.local", Transport::Datagram);
         assert_eq!(many, Err(LookupError::Truncated));
         let many = ask("many.weave.local", Transport::Stream);

@@ -67,13 +67,18 @@ pub(crate) fn relay(reply: &[u8], id: [u8; 2], limit: usize) -> Vec<u8> {
     relayed
 }
 
+/// The offset of the section counts in a DNS header, after the ID and the flags.
+const COUNTS_OFFSET: usize = 4;
+
 fn cut(reply: &[u8], limit: usize) -> Vec<u8> {
     let Ok(message) = Message::from_slice(reply) else {
         return Vec::new();
     };
     let has_extension = message.opt().is_some();
     let room = limit - if has_extension { OPT_BYTES } else { 0 };
-    let (mut end, mut count) = (HEADER_BYTES, 0);
+
+    let mut end = HEADER_BYTES;
+    let mut count = 0;
     let mut questions = message.question();
     let has_question = questions.next().is_some_and(|question| question.is_ok());
     if has_question && questions.pos() <= room {
@@ -85,16 +90,18 @@ fn cut(reply: &[u8], limit: usize) -> Vec<u8> {
             }
         }
     }
+
     let mut cut = reply[..end].to_vec();
     let has_question = end > HEADER_BYTES;
     if has_extension {
         cut.extend_from_slice(&OWN_OPT);
     }
+
     let mut counts = HeaderCounts::new();
     counts.set_qdcount(has_question.into());
     counts.set_ancount(count);
     counts.set_arcount(has_extension.into());
-    cut[4..HEADER_BYTES].copy_from_slice(counts.as_slice());
+    cut[COUNTS_OFFSET..HEADER_BYTES].copy_from_slice(counts.as_slice());
     Header::for_message_slice_mut(&mut cut).set_tc(true);
     cut
 }

@@ -39,45 +39,51 @@ pub fn resolved(response: &[u8]) -> Option<Resolved> {
         .answer()
         .ok()
         .filter(|_| message.header().rcode() == Rcode::NOERROR)?;
+
     let aliases = answers
         .limit_to_in::<Cname<ParsedName<_>>>()
         .map_while(Result::ok);
-    let aliases =
-        aliases.filter_map(|it| Some((text_of(it.owner())?, text_of(it.data().cname())?)));
+    let aliases = aliases
+        .filter_map(|record| Some((text_of(record.owner())?, text_of(record.data().cname())?)));
     let aliases = Vec::from_iter(aliases.take(ALIASES_MAX));
+
     let mut chain = BTreeSet::from([&name]);
     for _ in &aliases {
         let next = Vec::from_iter(
             aliases
                 .iter()
-                .filter(|it| chain.contains(&it.0))
-                .map(|it| &it.1),
+                .filter(|(alias, _)| chain.contains(alias))
+                .map(|(_, target)| target),
         );
         chain.extend(next);
     }
+
     let ipv4 = answers.limit_to_in::<A>().map_while(Result::ok);
-    let ipv4 = ipv4.map(|it| {
+    let ipv4 = ipv4.map(|record| {
         (
-            text_of(it.owner()),
-            it.ttl(),
-            IpAddr::from(it.data().addr()),
+            text_of(record.owner()),
+            record.ttl(),
+            IpAddr::from(record.data().addr()),
         )
     });
     let ipv6 = answers.limit_to_in::<Aaaa>().map_while(Result::ok);
-    let ipv6 = ipv6.map(|it| {
+    let ipv6 = ipv6.map(|record| {
         (
-            text_of(it.owner()),
-            it.ttl(),
-            IpAddr::from(it.data().addr()),
+            text_of(record.owner()),
+            record.ttl(),
+            IpAddr::from(record.data().addr()),
         )
     });
-    let (mut addresses, mut ttl_secs) = (Vec::new(), 0);
+
+    let mut addresses = Vec::new();
+    let mut ttl_secs = 0;
     for (owner, ttl, address) in ipv4.chain(ipv6) {
-        if owner.is_some_and(|it| chain.contains(&it)) {
+        if owner.is_some_and(|owner| chain.contains(&owner)) {
             addresses.push(address);
             ttl_secs = ttl_secs.max(ttl.as_secs());
         }
     }
+
     Some(Resolved {
         name,
         addresses,
@@ -108,7 +114,9 @@ pub fn server_failure(response: &[u8]) -> Vec<u8> {
 
 fn text_of(name: &impl ToLabelIter) -> Option<String> {
     let texts = labels(name).map(|label| {
-        let is_plain = label.iter().all(|it| it.is_ascii_graphic() && *it != b'.');
+        let is_plain = label
+            .iter()
+            .all(|byte| byte.is_ascii_graphic() && *byte != b'.');
         is_plain.then(|| String::from_utf8_lossy(label).to_ascii_lowercase())
     });
     Some(texts.collect::<Option<Vec<_>>>()?.join("."))
@@ -151,7 +159,7 @@ mod tests {
         assert_eq!(resolved(&response), Some(expected));
         assert_eq!(resolved(&server_failure(&response)), None);
         for length in 0..response.len() {
-            assert!(resolved(&response[..length]).is_none_or(|it| it.addresses.is_empty()));
+            assert!(resolved(&response[..length]).is_none_or(|found| found.addresses.is_empty()));
         }
     }
 

@@ -60,8 +60,8 @@ fn told(table: &OriginTable) -> Vec<(EntryKey, Revision)> {
         .collect()
 }
 
-fn joined(one: &OriginTable, other: &OriginTable) -> OriginTable {
-    let mut table = one.clone();
+fn joined(first: &OriginTable, other: &OriginTable) -> OriginTable {
+    let mut table = first.clone();
     merge_all(&mut table, &told(other));
     table
 }
@@ -70,11 +70,11 @@ proptest! {
     #[test]
     fn shelves_join_in_any_order_to_the_same(a in entries(), b in entries(), c in entries()) {
         let [a, b, c] = [&a, &b, &c].map(|entries| of(entries));
-        let one = joined(&joined(&a, &b), &c);
-        prop_assert_eq!(told(&one), told(&joined(&a, &joined(&b, &c))));
-        prop_assert_eq!(told(&one), told(&joined(&joined(&c, &b), &a)));
-        prop_assert_eq!(told(&one), told(&joined(&one, &b)));
-        prop_assert_eq!(one.hash(), joined(&c, &joined(&b, &a)).hash());
+        let merged = joined(&joined(&a, &b), &c);
+        prop_assert_eq!(told(&merged), told(&joined(&a, &joined(&b, &c))));
+        prop_assert_eq!(told(&merged), told(&joined(&joined(&c, &b), &a)));
+        prop_assert_eq!(told(&merged), told(&joined(&merged, &b)));
+        prop_assert_eq!(merged.hash(), joined(&c, &joined(&b, &a)).hash());
     }
 
     #[test]

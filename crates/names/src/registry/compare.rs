@@ -83,12 +83,14 @@ impl Registry {
             Ok(news) => news,
             Err(error) => return warn!(%from, %error, "cannot decode DNS update from a Weft peer"),
         };
+
         match (delivery, news) {
             (Delivery::Broadcast(origin), NamesMessage::Entries(entries)) => {
                 let heard = self.merge_entries(entries, EntrySource::Origin(origin), now);
                 // The origin has registered again what others still hold as deleted. Once told, it raises the version.
-                let better =
-                    heard.of(|worth| matches!(worth, Freshness::Outdated | Freshness::LongDeleted));
+                let better = heard.of(|freshness| {
+                    matches!(freshness, Freshness::Outdated | Freshness::LongDeleted)
+                });
                 self.tell_entries(origin, &better);
                 self.relay(origin, heard.all());
             }
@@ -114,10 +116,15 @@ impl Registry {
             (_, NamesMessage::Entries(entries)) => {
                 let (entries, count) = self.retain_current(entries);
                 let heard = self.merge_entries(entries, EntrySource::Weft, now);
-                let better =
-                    heard.of(|worth| matches!(worth, Freshness::Outdated | Freshness::LongDeleted));
+                let better = heard.of(|freshness| {
+                    matches!(freshness, Freshness::Outdated | Freshness::LongDeleted)
+                });
                 self.tell_entries(from, &better);
-                self.pass_on(heard.of(|worth| worth == Freshness::Newer), None, now);
+                self.pass_on(
+                    heard.of(|freshness| freshness == Freshness::Newer),
+                    None,
+                    now,
+                );
                 self.progress(from, count, now);
             }
         }
@@ -149,12 +156,14 @@ impl Registry {
             self.comparing.show_at = None;
             self.outputs.push_back(NamesOutput::GossipDigest);
         }
+
         if is_due(self.comparing.with.as_ref().map(|partner| partner.until)) {
             // The rest may have been too much for the link at once.
             let name = self.comparing.with.take().map(|partner| partner.name);
             self.comparing.differing.extend(name);
             self.end_comparison(now);
         }
+
         if is_due(self.comparing.ask_at) {
             self.comparing.ask_at = None;
             for name in std::mem::take(&mut self.comparing.differing) {
@@ -186,6 +195,7 @@ impl Registry {
             self.comparing.differing.remove(&from);
             return;
         }
+
         let ours = (self.mesh.weft_neighbours as u64, self.us);
         if theirs.is_answer || ours < (theirs.neighbours, from) {
             self.lead(from, now);
@@ -202,6 +212,7 @@ impl Registry {
             }
             return;
         }
+
         self.comparing.differing.remove(&name);
         self.comparing.with = Some(Partner {
             name,
@@ -209,6 +220,7 @@ impl Registry {
             has_answered: false,
             wanted: 0,
         });
+
         let uses_buckets = self.mesh.bucket_neighbours.contains(&name);
         self.narrow(name, Narrowing::start(uses_buckets, self.rows()));
     }
@@ -218,6 +230,7 @@ impl Registry {
             Next::Send(step) => return self.tell(name, &NamesMessage::Narrowing(step)),
             Next::List(scope) => scope,
         };
+
         let digests = |is_hidden: bool| {
             let tables = self
                 .tables
@@ -231,7 +244,9 @@ impl Registry {
             });
             digests.collect()
         };
-        let (known, hidden) = (digests(false), digests(true));
+
+        let known = digests(false);
+        let hidden = digests(true);
         self.tell(
             name,
             &NamesMessage::OriginDigests {
@@ -252,8 +267,11 @@ impl Registry {
     ) {
         let [known, hidden] = [known, hidden].map(|all| &all[..all.len().min(TABLES_MAX)]);
         let listed = known.iter().chain(hidden);
-        let listed: BTreeMap<PeerName, u64> = listed.map(|of| (of.origin, of.hash)).collect();
-        let (mut lacking, mut have) = (Vec::new(), Vec::new());
+        let listed: BTreeMap<PeerName, u64> =
+            listed.map(|digest| (digest.origin, digest.hash)).collect();
+
+        let mut lacking = Vec::new();
+        let mut have = Vec::new();
         let mut seen = BTreeSet::new();
         for (name, table) in self
             .seen()
@@ -266,25 +284,28 @@ impl Registry {
                 None => lacking.extend(live_entries(name, table)),
             }
         }
+
         // We may soon reach the origins that only the neighbour reaches now.
-        for of in known.iter().filter(|of| !seen.contains(&of.origin)) {
-            let held = self.tables.get(&of.origin);
+        for digest in known.iter().filter(|digest| !seen.contains(&digest.origin)) {
+            let held = self.tables.get(&digest.origin);
             match held.map(|held| &held.table) {
-                Some(table) if table.hash() == of.hash => {}
-                Some(table) => have.push(marks(of.origin, table)),
+                Some(table) if table.hash() == digest.hash => {}
+                Some(table) => have.push(marks(digest.origin, table)),
                 None => have.push(EntryDigests {
-                    origin: of.origin,
+                    origin: digest.origin,
                     digests: Vec::new(),
                 }),
             }
         }
+
         self.tell_entries(from, &lacking);
         self.tell(from, &NamesMessage::Have(have));
     }
 
-    /// Our partner said what it has: each gets what it lacks.
+    /// Handles the partner's list of entry digests: requests the entries that we lack, and sends those that it lacks.
     fn settle(&mut self, from: PeerName, theirs: Vec<EntryDigests>, now: Instant) {
-        let (mut want, mut lacking) = (Vec::new(), Vec::new());
+        let mut want = Vec::new();
+        let mut lacking = Vec::new();
         let nothing = OriginTable::default();
         for (origin, mut theirs) in by_origin(theirs) {
             let held = self.tables.get(&origin);
@@ -302,11 +323,13 @@ impl Registry {
                 });
             }
         }
-        let wanted = want.iter().map(|of| of.digests.len()).sum();
+
+        let wanted = want.iter().map(|origin| origin.digests.len()).sum();
         if wanted > 0 {
             self.tell(from, &NamesMessage::Want(want));
         }
         self.tell_entries(from, &lacking);
+
         let with = self.comparing.with.as_mut();
         if let Some(partner) = with.filter(|partner| partner.name == from) {
             partner.has_answered = true;
@@ -315,7 +338,7 @@ impl Registry {
         self.progress(from, 0, now);
     }
 
-    /// Something of a comparison came; it may have been the last.
+    /// Records progress in a comparison, and ends it if nothing is outstanding.
     fn progress(&mut self, from: PeerName, entries: usize, now: Instant) {
         let with = self.comparing.with.as_mut();
         let Some(partner) = with.filter(|partner| partner.name == from) else {

@@ -135,6 +135,7 @@ impl Doubts {
         if !std::mem::take(&mut self.is_changed) {
             return None;
         }
+
         let recall = |(origin, memory): (&PeerName, &Memory)| match memory.addresses_until {
             Some(_) => (*origin, Recall::Addresses),
             None => (*origin, Recall::Failure),
@@ -144,6 +145,7 @@ impl Doubts {
             recall: self.memories.iter().map(recall).collect(),
             is_learning: self.is_learning(),
         };
+
         if outlook == self.published {
             return None;
         }

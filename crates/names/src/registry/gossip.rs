@@ -22,7 +22,7 @@ pub(super) const VERSION_MAX: u64 = 1 << 40;
 const OWN_VERSION_MAX: u64 = VERSION_MAX / 2;
 /// The most bytes of entries in one state for Weave Net. The rest is sent next time.
 const STATE_BYTES_MAX: usize = 8 << 20;
-/// What an entry takes there besides its texts, at most.
+/// The most bytes that an entry takes in that state, apart from its strings.
 const ENTRY_BYTES: usize = 48;
 
 /// Who sent some entries. For a peer that was unreachable, that peer and Weave Net, which forgets at once, have only
@@ -62,7 +62,7 @@ impl MergedEntries {
 
     /// Returns the entries whose freshness matches.
     pub(super) fn of(&self, is_meant: impl Fn(Freshness) -> bool) -> Vec<Entry> {
-        let meant = self.0.iter().filter(|(worth, _)| is_meant(*worth));
+        let meant = self.0.iter().filter(|(freshness, _)| is_meant(*freshness));
         meant.map(|(_, entry)| entry.clone()).collect()
     }
 }
@@ -75,13 +75,21 @@ impl Registry {
             Ok(gossip) => gossip,
             Err(error) => return warn!(%sender, %error, "cannot decode DNS gossip"),
         };
+
         match delivery {
             Delivery::Neighbour(from) => {
                 self.clock.observe_weave_clock(from, gossip.timestamp, now);
                 let heard = self.merge_entries(gossip.entries, EntrySource::Weave, now);
-                self.pass_on(heard.of(|worth| worth == Freshness::Newer), Some(from), now);
+                self.pass_on(
+                    heard.of(|freshness| freshness == Freshness::Newer),
+                    Some(from),
+                    now,
+                );
                 // No other peer may still have the tombstone.
-                self.spread(&heard.of(|worth| worth == Freshness::LongDeleted), None);
+                self.spread(
+                    &heard.of(|freshness| freshness == Freshness::LongDeleted),
+                    None,
+                );
             }
             Delivery::Broadcast(origin) => {
                 let heard = self.merge_entries(gossip.entries, EntrySource::Origin(origin), now);
@@ -131,6 +139,7 @@ impl Registry {
         if !state && !news {
             return;
         }
+
         let told = self.told_entries(now);
         if news {
             self.spread(&told, None);
@@ -142,17 +151,21 @@ impl Registry {
 
     /// Returns the table as Weave Net peers are told it: as much of it as fits, beginning where the last one ended.
     fn told_entries(&mut self, now: Instant) -> Vec<Entry> {
-        let (tables, zero) = (self.seen(), self.common_zero(now));
+        let tables = self.seen();
+        let zero = self.common_zero(now);
         let told = tables.flat_map(|(name, table)| entries_for_weave(name, table, zero));
         let mut told: Vec<Entry> = told.collect();
+
         let begin = self.state_offset % told.len().max(1);
         told.rotate_left(begin);
+
         let mut bytes = 0;
         let fitting = told.iter().take_while(|entry| {
             bytes += ENTRY_BYTES + entry.hostname.len() + entry.container.len();
             bytes <= STATE_BYTES_MAX
         });
         let fitting = fitting.count();
+
         self.state_offset = if fitting < told.len() {
             begin + fitting
         } else {
@@ -170,6 +183,7 @@ impl Registry {
             .split_off(&(now + Duration::from_nanos(1)));
         let due = std::mem::replace(&mut self.due.reminders, later);
         let names: BTreeSet<PeerName> = due.into_values().flatten().collect();
+
         if self.mesh.is_sparse && names.len() > self.mesh.peers.len() * 3 / 4 {
             // Nearly everybody is new, so it is this peer that has joined.
             let own = self.seen().filter(|(name, _)| *name == self.us);
@@ -181,16 +195,20 @@ impl Registry {
             let own = Vec::from_iter(own);
             self.unsent.extend(own);
         }
-        let (tables, zero) = (self.seen(), self.common_zero(now));
+
+        let tables = self.seen();
+        let zero = self.common_zero(now);
         let new = tables.filter(|(name, table)| names.contains(name) && table.live_count() > 0);
         let new: Vec<_> = new.collect();
         if new.is_empty() {
             return;
         }
+
         let entries = new.into_iter().filter(|_| self.mesh.weave_neighbours > 0);
         let entries = entries.flat_map(|(name, table)| entries_for_weave(name, table, zero));
         let entries: Vec<Entry> = entries.collect();
         self.spread(&entries, None);
+
         if self.mesh.is_sparse {
             self.schedule_digest(now);
         } else {
@@ -215,6 +233,7 @@ impl Registry {
             let Some((key, told)) = from_wire(&entry) else {
                 continue;
             };
+
             let is_fresh = match source {
                 EntrySource::Origin(origin) => origin == entry.origin,
                 EntrySource::Weave => true,
@@ -223,6 +242,7 @@ impl Registry {
             if is_fresh {
                 self.keep_early(entry.origin, &key, told);
             }
+
             let merged = if entry.origin == self.us {
                 self.merge_own(&key, told, now)
             } else {
@@ -238,12 +258,12 @@ impl Registry {
                 }
                 Some(MergeOutcome::Same) => heard.push((Freshness::Same, entry)),
                 Some(MergeOutcome::Older(ours)) => {
-                    let worth = if ours.is_expired {
+                    let freshness = if ours.is_expired {
                         Freshness::LongDeleted
                     } else {
                         Freshness::Outdated
                     };
-                    heard.push((worth, to_wire(entry.origin, &key, ours.revision)));
+                    heard.push((freshness, to_wire(entry.origin, &key, ours.revision)));
                 }
             }
         }
@@ -265,8 +285,8 @@ impl Registry {
         }
     }
 
-    /// Merges an entry of another peer; `None` if there is no room for it. Of a hidden one no name comes
-    /// or goes.
+    /// Merges an entry of another peer, or returns `None` if there is no room for it. Entries of a hidden peer do not
+    /// change the zone.
     fn merge(
         &mut self,
         origin: PeerName,
@@ -280,6 +300,7 @@ impl Registry {
         if !is_known && !self.has_room(origin) {
             return None;
         }
+
         let incarnation = self.mesh.peers.get(&origin).copied().unwrap_or_default();
         let held = self.tables.entry(origin).or_insert_with(|| OriginState {
             table: origin_table::OriginTable::new(origin),
@@ -288,6 +309,7 @@ impl Registry {
             early: BTreeMap::new(),
             unseen: 0,
         });
+
         let before = held.table.len();
         let merged = held.table.merge(key.clone(), told, secs);
         let new = held.table.len() - before;
@@ -296,6 +318,7 @@ impl Registry {
             held.unseen += new;
             self.unseen += new;
         }
+
         let is_hidden_news =
             matches!(merged, MergeOutcome::Newer(_)) && held.hidden_since.is_some();
         Some(if is_hidden_news {
@@ -316,6 +339,7 @@ impl Registry {
             warn!(hostname = %key.hostname, "cannot override another peer's update to a DNS entry of this host");
             return None;
         }
+
         let own = self.tables[&self.us].table.get(key).copied();
         let deleted_now = self.clock.unix_secs(now).max(1);
         let insisted = match own {
@@ -332,6 +356,7 @@ impl Registry {
         let Some(tombstone) = insisted else {
             return self.merge(self.us, key, told, now);
         };
+
         let version = own.map_or(told.version, |own| own.revision.version.max(told.version)) + 1;
         self.change_own(key.clone(), Revision { version, tombstone }, now);
         None
@@ -409,6 +434,7 @@ fn entries_for_weave(origin: PeerName, table: &origin_table::OriginTable, zero: 
         tombstone: dated(state.revision.tombstone, zero + i64::from(state.since)),
         ..state.revision
     };
+
     let mut told: Vec<(&EntryKey, Revision)> = Vec::new();
     let entries = table.iter().filter(|(_, state)| !state.is_expired);
     for (key, state) in entries.map(|(key, state)| (key, as_dated(state))) {
@@ -419,6 +445,7 @@ fn entries_for_weave(origin: PeerName, table: &origin_table::OriginTable, zero: 
             None => told.push((key, state)),
         }
     }
+
     let told = told.into_iter();
     told.map(|(key, told)| to_wire(origin, key, told)).collect()
 }

@@ -38,6 +38,7 @@ impl Registry {
     pub fn resume(&mut self, mut from: Reader<'_>, now: Instant) -> Option<Vec<ZoneChange>> {
         self.doubts.skip_learning();
         self.version_floor = from.take()?;
+
         for _ in 0..from.take::<usize>()? {
             let origin = from.take()?;
             self.tables
@@ -56,6 +57,7 @@ impl Registry {
                 self.put(origin, key, told, now);
             }
         }
+
         self.recover_withheld();
         Some(std::mem::take(&mut self.changes))
     }

@@ -39,7 +39,7 @@ impl Registry {
 
     /// Adds the marker that a new entry of ours calls for.
     pub(super) fn add_marker(&mut self, entry: &EntryKey, now: Instant) {
-        if let Some(marker) = self.markers.as_ref().and_then(|it| it.of(entry)) {
+        if let Some(marker) = self.markers.as_ref().and_then(|markers| markers.of(entry)) {
             self.revive(marker, now);
         }
     }
@@ -49,7 +49,7 @@ impl Registry {
         let own = &self.tables[&self.us].table;
         if !own.is_live(&marker) {
             let dead = own.get(&marker);
-            let version = dead.map_or(self.version_floor, |it| it.revision.version + 1);
+            let version = dead.map_or(self.version_floor, |state| state.revision.version + 1);
             let tombstone = 0;
             self.change_own(marker, Revision { version, tombstone }, now);
         }

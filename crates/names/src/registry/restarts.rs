@@ -29,15 +29,19 @@ impl Registry {
         if !self.mesh.incarnation_neighbours.contains(&to) {
             return entries.to_vec();
         }
+
         let mut marked = Vec::new();
-        for group in entries.chunk_by(|one, other| one.origin == other.origin) {
+        for group in entries.chunk_by(|left, right| left.origin == right.origin) {
             let origin = group[0].origin;
             let run = if origin == self.us {
                 self.mesh.peers.get(&origin).copied()
             } else {
                 self.tables.get(&origin).map(|held| held.incarnation)
             };
-            marked.extend(run.filter(|run| *run != 0).map(|it| run_marker(origin, it)));
+            marked.extend(
+                run.filter(|run| *run != 0)
+                    .map(|run| run_marker(origin, run)),
+            );
             marked.extend_from_slice(group);
         }
         marked
@@ -46,7 +50,8 @@ impl Registry {
     /// Removes the markers, and the entries that they assign to another incarnation than the reachable one. Entries of
     /// this peer stay, so that it can correct them. Also returns how many entries there were.
     pub(super) fn retain_current(&mut self, mut entries: Vec<Entry>) -> (Vec<Entry>, usize) {
-        let (mut foreign, mut count) = (None, 0);
+        let mut foreign = None;
+        let mut count = 0;
         entries.retain(|entry| {
             let origin = entry.origin;
             if let Some(run) = marked_run(entry) {
@@ -73,10 +78,12 @@ impl Registry {
         for name in Vec::from_iter(changed.copied()) {
             self.stop_serving(name);
         }
+
         let ignored = self.restarts.ignored.len();
         let peers = &self.mesh.peers;
         (self.restarts.ignored).retain(|name| before.get(name) == peers.get(name));
         let mut must_compare = self.restarts.ignored.len() < ignored;
+
         for (name, held) in &mut self.tables {
             let run = peers.get(name).copied().unwrap_or_default();
             let is_restarted = run != 0 && held.incarnation != 0 && held.incarnation != run;
@@ -85,12 +92,14 @@ impl Registry {
                     .remember((*name, &held.table), &mut self.changes, now);
                 self.doubts.handle_return(*name, true, now);
             }
+
             // A Weave Net neighbour would take up to 30 s to send the names that still exist.
             if is_restarted && held.hidden_since.is_none() && self.mesh.weave_neighbours == 0 {
                 let table = std::mem::replace(&mut held.table, OriginTable::new(*name));
                 self.entries -= table.len();
                 let names: BTreeSet<Registration> =
                     table.live().map(|(key, _)| registration(key)).collect();
+
                 let linger = if self.mesh.is_sparse {
                     LINGER_SPARSE
                 } else if self.mesh.incarnation_neighbours.contains(name) {
@@ -104,6 +113,7 @@ impl Registry {
                 }
             }
         }
+
         if must_compare {
             self.schedule_digest(now);
         }

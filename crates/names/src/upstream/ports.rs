@@ -97,12 +97,14 @@ impl Ports {
                 id
             }
         };
+
         self.drawn = Some(Drawn {
             at: now,
             server,
             port: id,
             count: drawn.map_or(1, |drawn| drawn.count + 1),
         });
+
         let port = self.open.get_mut(&id).expect("young ports are open");
         let number = loop {
             let number: u16 = rng.random();

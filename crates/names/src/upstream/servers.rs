@@ -23,6 +23,8 @@ const FAILURES_MAX: u32 = 4;
 const RETURN_ADDRESSES_MAX: usize = 8;
 /// The prefix of probe names. A random hexadecimal number follows it.
 const PROBE_PREFIX: &str = "weft-loop-";
+/// The number of hexadecimal digits that follow the prefix in the name of a probe.
+const PROBE_NUMBER_DIGITS: usize = 16;
 /// The domain of probe names. It is reserved (RFC 6761, 6.2), and resolvers forward it.
 const PROBE_DOMAIN: &str = "test.";
 
@@ -146,7 +148,11 @@ impl Servers {
 
     /// Returns why no server can get a client's query, or `None` if one can.
     pub(super) fn obstacle(&self, client: IpAddr) -> Option<&'static str> {
-        if self.0.iter().any(|it| !it.returns_from.contains(&client)) {
+        if self
+            .0
+            .iter()
+            .any(|server| !server.returns_from.contains(&client))
+        {
             return None;
         }
         Some(if self.0.is_empty() {
@@ -159,7 +165,8 @@ impl Servers {
     /// Returns whether one of the servers in `asked` sends queries back from this address.
     pub(super) fn is_return(&self, asked: &[SocketAddr], client: IpAddr) -> bool {
         let mut servers = self.0.iter();
-        servers.any(|it| it.returns_from.contains(&client) && asked.contains(&it.address))
+        servers
+            .any(|server| server.returns_from.contains(&client) && asked.contains(&server.address))
     }
 
     /// Returns whether there are servers, and all of them loop.
@@ -229,7 +236,7 @@ impl Servers {
         now: Instant,
         rng: &mut StdRng,
     ) -> Option<(SocketAddr, Vec<u8>)> {
-        let (address, _) = self.outages().find(|(_, it)| it.probe_at <= now)?;
+        let (address, _) = self.outages().find(|(_, outage)| outage.probe_at <= now)?;
         let server = self.get(address)?;
         server.outage.as_mut()?.note_probe(now);
         Some((address, server.probe(now, rng)))
@@ -334,8 +341,9 @@ impl Servers {
         if !prefix.eq_ignore_ascii_case(PROBE_PREFIX.as_bytes()) {
             return None;
         }
-        let number = std::str::from_utf8(rest.get(..16)?).ok()?;
+        let number = std::str::from_utf8(rest.get(..PROBE_NUMBER_DIGITS)?).ok()?;
         let number = u64::from_str_radix(number, 16).ok()?;
+
         for server in &mut self.0 {
             if let Some(probe) = server.probe.as_mut().filter(|probe| probe.number == number) {
                 probe.came_back = true;

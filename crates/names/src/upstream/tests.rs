@@ -104,8 +104,8 @@ impl Scene {
         self.drain()
     }
 
-    fn ask(&mut self, who: u32, name: &str) -> Vec<Sent> {
-        self.ask_as(asker(who, Transport::Datagram), name, who as u16)
+    fn ask(&mut self, host: u32, name: &str) -> Vec<Sent> {
+        self.ask_as(asker(host, Transport::Datagram), name, host as u16)
     }
 
     fn answer(&mut self, sent: &Sent, code: Rcode) -> Vec<Sent> {
@@ -139,12 +139,12 @@ impl Scene {
     }
 }
 
-fn asker(who: u32, transport: Transport) -> DnsClient<u32> {
+fn asker(host: u32, transport: Transport) -> DnsClient<u32> {
     DnsClient {
-        address: [10, 32, 0, who as u8].into(),
+        address: [10, 32, 0, host as u8].into(),
         transport,
         limit: 4096,
-        reply_to: who,
+        reply_to: host,
     }
 }
 
@@ -359,8 +359,8 @@ fn a_server_that_is_not_there_or_refuses_costs_no_time() {
 #[test]
 fn an_answer_that_was_cut_off_is_asked_for_on_a_stream() {
     let mut scene = Scene::new(&[server(1)]);
-    for (who, comes) in [(1, true), (2, false)] {
-        let sent = scene.ask(who, "www.example.com.").remove(0);
+    for (host, comes) in [(1, true), (2, false)] {
+        let sent = scene.ask(host, "www.example.com.").remove(0);
         let mut cut = reply(&sent.message, Rcode::NOERROR, 1);
         cut[2] |= 2;
         scene.upstream.handle_response(sent.port, &cut, scene.now);
@@ -379,7 +379,7 @@ fn an_answer_that_was_cut_off_is_asked_for_on_a_stream() {
             (count, message.header().tc()),
             if comes { (100, false) } else { (1, true) }
         );
-        assert_eq!(scene.replied(), [(who, who as u16, Rcode::NOERROR)]);
+        assert_eq!(scene.replied(), [(host, host as u16, Rcode::NOERROR)]);
     }
 }
 
@@ -451,10 +451,10 @@ fn one_asker_leaves_places_to_others_however_much_it_asks() {
     }
     assert_eq!(scene.upstream.waiting(), WAITING_MAX / 2);
     assert_eq!(scene.replied().len(), 30_000 - WAITING_MAX / 2);
-    for who in 2..100 {
+    for host in 2..100 {
         assert_eq!(
-            scene.ask(who, "www.example.com.").len(),
-            usize::from(who == 2)
+            scene.ask(host, "www.example.com.").len(),
+            usize::from(host == 2)
         );
     }
     assert_eq!(scene.replied(), []);
@@ -575,13 +575,13 @@ fn a_question_that_goes_in_circles_goes_round_once() {
     let mut scene = Scene::new(&[server(1)]);
     let mut sent = scene.ask(1, "www.example.com.");
     let mut rounds = 0;
-    while let Some(one) = sent.pop() {
+    while let Some(query) = sent.pop() {
         rounds += 1;
         assert!(rounds < 3);
         let between = asker(9, Transport::Datagram);
         scene
             .upstream
-            .handle_query(between, &one.message, scene.now);
+            .handle_query(between, &query.message, scene.now);
         sent = scene.drain();
     }
     assert_eq!(rounds, 1);
@@ -600,7 +600,7 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        4 => (0_u8..6, 0_u8..4, any::<bool>()).prop_map(|(who, name, tcp)| Event::Ask(who, name, tcp)),
+        4 => (0_u8..6, 0_u8..4, any::<bool>()).prop_map(|(host, name, tcp)| Event::Ask(host, name, tcp)),
         3 => (any::<usize>(), 0_u8..4).prop_map(|(at, code)| Event::Answer(at, code)),
         1 => any::<usize>().prop_map(Event::Fail),
         2 => (any::<usize>(), 0_u8..4).prop_map(|(at, code)| Event::Exchange(at, code)),
@@ -646,13 +646,13 @@ proptest! {
                     next += 1;
                 }
                 Event::Answer(at, kind) if !sent.is_empty() => {
-                    let one = sent.swap_remove(at % sent.len());
-                    let reply = some_reply(&one.message, kind);
-                    scene.upstream.handle_response(one.port, &reply, scene.now);
+                    let query = sent.swap_remove(at % sent.len());
+                    let reply = some_reply(&query.message, kind);
+                    scene.upstream.handle_response(query.port, &reply, scene.now);
                 }
                 Event::Fail(at) if !sent.is_empty() => {
-                    let one = sent.swap_remove(at % sent.len());
-                    scene.upstream.handle_port_failure(one.port, scene.now);
+                    let query = sent.swap_remove(at % sent.len());
+                    scene.upstream.handle_port_failure(query.port, scene.now);
                 }
                 Event::Exchange(at, kind) if !scene.exchanges.is_empty() => {
                     let at = at % scene.exchanges.len();

@@ -40,8 +40,11 @@ fn an_address_is_there_as_often_as_somebody_has_it() {
     assert_eq!(addresses.len(), 3);
     zone.apply(ZoneChange::Removed(live("web.weave.local", 1)));
     zone.apply(ZoneChange::Removed(live("web.weave.local", 2)));
-    let one = [Replica::live(&live("web.weave.local", 1))];
-    assert_eq!(find(&zone, "web.weave.local"), ZoneLookup::Addresses(&one));
+    let remaining = [Replica::live(&live("web.weave.local", 1))];
+    assert_eq!(
+        find(&zone, "web.weave.local"),
+        ZoneLookup::Addresses(&remaining)
+    );
     assert_eq!(zone.record_count(), 1);
 }
 
