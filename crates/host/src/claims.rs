@@ -1,46 +1,45 @@
-//! Addresses that are in use on this host when the daemon starts: the allocator is told of each, so that nobody else
-//! gets it. What two containers here have is told again for as long as both do.
+//! The addresses that are in use on this host when the daemon starts. Each is claimed from the allocator, so that it is
+//! not allocated again. If two local containers have the same address, the claim is retried for as long as both do.
 //!
-//! A container can put any number of addresses on its interface, so those nobody remembers are believed
-//! up to a limit, refusals are told in one line, and one look serves all that are tried again. Performs no
-//! I/O.
+//! A container can put any number of addresses on its interface. So addresses without a record are accepted only up to
+//! a limit, refusals are reported in one line, and all retries share one scan. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
 use wire::Ipv4Cidr;
 
-/// Most addresses of one interface of which some are claimed though nobody remembers them.
+/// Addresses without a record are claimed only until an interface has this many claims.
 const UNKNOWN_MAX: usize = 256;
-/// After how long what was refused is tried again.
+/// The delay before refused claims are retried.
 const PERIOD: Duration = Duration::from_secs(30);
-/// Refusals that are told word for word.
-const TOLD_MAX: usize = 3;
+/// The most refusals that a notice lists individually.
+const REPORTED_MAX: usize = 3;
 
-/// An address of somebody who has it already.
+/// An address that its owner already uses.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct InUse {
-    /// Under which the allocator keeps it.
+    /// The id under which the allocator stores it.
     pub ident: String,
     /// The address.
     pub cidr: Ipv4Cidr,
-    /// Whether its end frees the address.
+    /// Whether the address is released when its owner ends.
     pub is_container: bool,
 }
 
-/// All claims of a start.
+/// The claims that the daemon makes when it starts.
 #[derive(Debug)]
 pub struct Claims {
     left: VecDeque<InUse>,
     left_out: usize,
-    /// With the reason.
+    /// The refused claims, each with the reason.
     refused: BTreeMap<InUse, String>,
     look_at: Option<Instant>,
     told: BTreeSet<InUse>,
 }
 
-/// Those addresses of an interface that are taken for given by somebody: all that are remembered, and of
-/// the others as many as one could have given in all. Returns how many are left out, too.
+/// Returns the addresses of an interface that are plausibly allocated: all `remembered` ones, and others until the
+/// total reaches the limit. Also returns how many are left out.
 pub fn believable(addresses: Vec<Ipv4Cidr>, remembered: &[Ipv4Cidr]) -> (Vec<Ipv4Cidr>, usize) {
     let remembered: BTreeSet<&Ipv4Cidr> = remembered.iter().collect();
     let is_remembered = |cidr: &Ipv4Cidr| remembered.contains(cidr);
@@ -54,7 +53,7 @@ pub fn believable(addresses: Vec<Ipv4Cidr>, remembered: &[Ipv4Cidr]) -> (Vec<Ipv
 }
 
 impl Claims {
-    /// Of these addresses; so many more are not believed.
+    /// Creates the claims for the addresses `in_use`. `left_out` counts the addresses that were implausible.
     pub fn new(in_use: Vec<InUse>, left_out: usize) -> Self {
         Self {
             left: in_use.into(),
@@ -65,23 +64,23 @@ impl Claims {
         }
     }
 
-    /// The next one to make.
+    /// Returns the next claim to make.
     pub fn poll_claim(&mut self) -> Option<InUse> {
         self.left.pop_front()
     }
 
-    /// A claim was refused: somebody else here has the address.
+    /// Records that a claim was refused, because another owner on this host has the address.
     pub fn handle_refused(&mut self, claim: InUse, reason: String, now: Instant) {
         self.refused.insert(claim, reason);
         self.look_at.get_or_insert(now + PERIOD);
     }
 
-    /// When to look which addresses are in use; never, if nothing was refused.
+    /// Returns when to scan for the addresses in use, or `None` if no claim was refused.
     pub const fn look_at(&self) -> Option<Instant> {
         self.look_at
     }
 
-    /// These are in use now. What was refused and still is in use is claimed again.
+    /// Handles a scan of the addresses in use. Refused claims are retried if their address is still in use.
     pub fn handle_scan(&mut self, in_use: &BTreeSet<InUse>) {
         self.look_at = None;
         let again = std::mem::take(&mut self.refused).into_keys();
@@ -89,7 +88,7 @@ impl Claims {
             .extend(again.filter(|claim| in_use.contains(claim)));
     }
 
-    /// What the operator has to know, once all claims are made: nothing twice.
+    /// Returns the notices for the operator, once all claims are made. None is returned twice.
     pub fn take_notices(&mut self) -> Vec<String> {
         let left_out = std::mem::take(&mut self.left_out);
         let left_out = (left_out > 0).then(|| {
@@ -97,6 +96,7 @@ impl Claims {
                 "some containers have implausibly many addresses: {left_out} addresses are not claimed"
             )
         });
+
         let is_news = self.refused.keys().any(|claim| !self.told.contains(claim));
         let refused = is_news.then(|| self.refusals());
         self.told.extend(self.refused.keys().cloned());
@@ -105,13 +105,15 @@ impl Claims {
 
     fn refusals(&self) -> String {
         let count = self.refused.len();
-        let reasons = self.refused.iter().take(TOLD_MAX);
+        let reasons = self.refused.iter().take(REPORTED_MAX);
         let reasons = reasons.map(|(claim, reason)| {
             let InUse { ident, cidr, .. } = claim;
             format!("{cidr} of {ident} ({reason})")
         });
+
         let reasons: Vec<String> = reasons.collect();
-        let more = match count.saturating_sub(TOLD_MAX) {
+
+        let more = match count.saturating_sub(REPORTED_MAX) {
             0 => String::new(),
             more => format!(" and {more} more"),
         };

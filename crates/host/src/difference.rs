@@ -1,7 +1,5 @@
 //! The diff between desired and observed state, as a list of repairs.
 
-use std::fmt::Write as _;
-
 use wire::Cidr;
 
 use crate::IfaliasTag;
@@ -27,6 +25,7 @@ pub fn differences(desired: &Desired, observed: &Observed) -> Vec<Repair> {
                     .into_iter()
                     .chain(inside_repair(desired, observed, port))
             }));
+
             let lost = observed.lost.iter();
             let lost = lost.filter(|(_, name)| !observed.changing.contains(*name));
             repairs.extend(lost.map(|(&index, name)| Repair {
@@ -34,14 +33,15 @@ pub fn differences(desired: &Desired, observed: &Observed) -> Vec<Repair> {
                 why: "was missing".to_owned(),
                 change: Change::RestoreLink(index),
             }));
-            let is_there = |address| {
+
+            let is_exposed = |address| {
                 observed
                     .exposed
                     .iter()
-                    .any(|there| there.address() == address)
+                    .any(|exposed| exposed.address() == address)
             };
             let missing = desired.exposed.keys();
-            let missing = missing.filter(|cidr| !is_there(cidr.address()));
+            let missing = missing.filter(|cidr| !is_exposed(cidr.address()));
             repairs.extend(missing.map(|&cidr| Repair {
                 resource: Resource::Exposed(cidr),
                 why: "was missing".to_owned(),
@@ -57,14 +57,16 @@ pub fn differences(desired: &Desired, observed: &Observed) -> Vec<Repair> {
             change: Change::MakeBridge,
         }),
     }
-    let why = match observed.table {
+
+    let table_fault = match observed.table {
         Rules::Missing => Some("was modified"),
         Rules::Outdated => Some(""),
         Rules::Unseen | Rules::InPlace => None,
     };
-    repairs.extend(why.map(|why| Repair {
+
+    repairs.extend(table_fault.map(|fault| Repair {
         resource: Resource::Table,
-        why: why.to_owned(),
+        why: fault.to_owned(),
         change: Change::LoadTable,
     }));
     repairs
@@ -73,32 +75,32 @@ pub fn differences(desired: &Desired, observed: &Observed) -> Vec<Repair> {
 /// The properties that a link lacks, with a description of the faults.
 struct Lacks {
     properties: Vec<Property>,
-    why: String,
+    faults: String,
 }
 
 impl Lacks {
     const fn nothing() -> Self {
         Self {
             properties: Vec::new(),
-            why: String::new(),
+            faults: String::new(),
         }
     }
 
-    fn add(&mut self, is_lacking: bool, property: Property, why: &str) {
+    fn add(&mut self, is_lacking: bool, property: Property, fault: &str) {
         if !is_lacking {
             return;
         }
         self.properties.push(property);
-        if !self.why.is_empty() && !why.is_empty() {
-            self.why.push_str(", ");
+        if !self.faults.is_empty() && !fault.is_empty() {
+            self.faults.push_str(", ");
         }
-        write!(self.why, "{why}").expect("writing to a string cannot fail");
+        self.faults.push_str(fault);
     }
 
     fn repair(self, resource: Resource, link: &Link) -> Option<Repair> {
         (!self.properties.is_empty()).then(|| Repair {
             resource,
-            why: self.why,
+            why: self.faults,
             change: Change::SetLink {
                 link: link.clone(),
                 properties: self.properties,
@@ -146,6 +148,7 @@ fn bridge_repair(desired: &Desired, observed: &Observed, bridge: &Link) -> Optio
         Property::CallsIp6tables,
         "let IPv6 bypass netfilter",
     );
+
     // Containers could use that address to reach a host that is not exposed.
     lacks.add(
         observed.is_self_addressed,
@@ -182,6 +185,7 @@ fn port_repair(desired: &Desired, bridge: &Link, port: &Link) -> Option<Repair> 
         lacks.add(!port.up, Property::Up, "was down");
         return lacks.repair(Resource::Port(port.name.clone()), port);
     }
+
     let kept = desired.containers.get(&port.index);
     let is_container = port.kind == LinkKind::Veth
         && port.peer_netns_id.is_some()
@@ -194,6 +198,7 @@ fn port_repair(desired: &Desired, bridge: &Link, port: &Link) -> Option<Repair> 
     if !is_container || (port.master.is_some() && !is_plugged) {
         return None;
     }
+
     lacks.add(!is_plugged, Property::Master(bridge.index), unplugged);
     // The tag links the interface to its owner in the allocator.
     if let Some(label) = kept.and_then(|kept| kept.label.clone()) {
@@ -203,6 +208,7 @@ fn port_repair(desired: &Desired, bridge: &Link, port: &Link) -> Option<Repair> 
             "had lost its label",
         );
     }
+
     // A runtime may have asked for no hairpin mode. After a restart, only the port itself says so.
     let is_without_hairpin = kept.map_or_else(
         || is_plugged && port.label.as_ref().is_some_and(IfaliasTag::is_managed),
@@ -241,24 +247,28 @@ fn inside_repair(desired: &Desired, observed: &Observed, port: &Link) -> Option<
         let mut present = inside.addresses.iter();
         present.any(|present| present.address() == cidr.address())
     };
+
     let possible = given
         .iter()
         .filter(|cidr| !(cidr.is_ipv6() && inside.is_ipv6_off));
     let addresses: Vec<Cidr> = possible.filter(|cidr| !has(cidr)).copied().collect();
     let guard = inside.guard == Rules::Missing;
+
     let lost = match &addresses[..] {
         [] => None,
-        [one] => Some(format!("lost its address {one}")),
+        [address] => Some(format!("lost its address {address}")),
         more => Some(format!("lost {} addresses", more.len())),
     };
+
     let unguarded = (guard && !inside.is_adopted).then(|| "lost its multicast rules".to_owned());
     let unrouted = inside
         .lacks_route
         .then(|| "lost its multicast route".to_owned());
-    let why: Vec<String> = lost.into_iter().chain(unguarded).chain(unrouted).collect();
-    (guard || !why.is_empty()).then(|| Repair {
+
+    let faults: Vec<String> = lost.into_iter().chain(unguarded).chain(unrouted).collect();
+    (guard || !faults.is_empty()).then(|| Repair {
         resource: Resource::Inside(port.name.clone()),
-        why: why.join(", "),
+        why: faults.join(", "),
         change: Change::MendInside {
             index: port.index,
             addresses,

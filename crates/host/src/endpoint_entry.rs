@@ -204,13 +204,15 @@ impl Entry {
     /// Returns its addresses with this placement.
     pub fn placed(&self, placement: Placement) -> impl Iterator<Item = Cidr> {
         let all = self.addresses.iter();
-        all.filter(move |it| it.placement == placement)
-            .map(|it| it.cidr)
+        all.filter(move |assignment| assignment.placement == placement)
+            .map(|assignment| assignment.cidr)
     }
 
     /// Returns whether an address is assigned to it.
     pub fn has_address(&self, address: IpAddr) -> bool {
-        self.addresses.iter().any(|it| it.cidr.address() == address)
+        self.addresses
+            .iter()
+            .any(|assignment| assignment.cidr.address() == address)
     }
 
     /// Returns whether the kernel has an address on one of its interfaces.
@@ -218,7 +220,7 @@ impl Entry {
         let peers = self.ports.values().filter_map(|port| port.peer.as_ref());
         peers
             .flat_map(|peer| &peer.addresses)
-            .any(|it| it.address() == address)
+            .any(|cidr| cidr.address() == address)
     }
 
     pub(crate) fn assign(&mut self, cidr: Cidr, placement: Placement) {
@@ -231,7 +233,7 @@ impl Entry {
         }
 
         let mut all = self.addresses.iter_mut();
-        match all.find(|it| it.cidr.address() == cidr.address()) {
+        match all.find(|assignment| assignment.cidr.address() == cidr.address()) {
             Some(known) => known.placement = placement.max(known.placement),
             None => self.addresses.push(Assignment { cidr, placement }),
         }

@@ -72,6 +72,7 @@ impl EndpointId {
         if let Some(endpoint) = text.strip_prefix(ENDPOINT) {
             return Self::Libnetwork(endpoint.to_owned());
         }
+
         match text.strip_prefix(NAMESPACE) {
             Some(id) => Self::parse_namespace(id)
                 .filter(|id| id.to_string() == text)

@@ -94,7 +94,9 @@ impl EndpointTable {
     pub fn apply(&mut self, event: TableEvent) -> Vec<EntryChange> {
         let change = match event {
             TableEvent::Assigned(id, cidrs, placement) => self.update(id, |entry| {
-                cidrs.into_iter().for_each(|it| entry.assign(it, placement));
+                for cidr in cidrs {
+                    entry.assign(cidr, placement);
+                }
             }),
             TableEvent::Admitted {
                 id,
@@ -140,6 +142,7 @@ impl EndpointTable {
                 placement,
             ))
         });
+
         // The allocator may be off, and it does not hold addresses outside its range.
         let in_use = in_use.into_iter().map(|(id, mut cidrs)| {
             // An IPv6 address has no entry of its own.
@@ -205,7 +208,9 @@ impl EndpointTable {
 
     fn set_port(&mut self, port: Port) -> Vec<EntryChange> {
         let id = port.tag.id();
-        let has_new_owner = self.with_port(port.index).is_some_and(|it| it.id != id);
+        let has_new_owner = self
+            .with_port(port.index)
+            .is_some_and(|entry| entry.id != id);
         let left = has_new_owner.then(|| self.remove_port(port.index));
         let joined = self.update(id, |entry| drop(entry.ports.insert(port.index, port)));
         left.flatten().into_iter().chain(joined).collect()
@@ -220,10 +225,12 @@ impl EndpointTable {
         let container = id.to_string();
         let pairs = self
             .of_container(&container)
-            .filter(|it| it.id.is_libnetwork());
+            .filter(|entry| entry.id.is_libnetwork());
         let mut ids = Vec::from_iter(pairs.map(|entry| entry.id.clone()));
         // The names of a pair belong to its container.
-        ids.extend(Some(id).filter(|id| !id.is_libnetwork()));
+        if !id.is_libnetwork() {
+            ids.push(id);
+        }
         let clear = |id| self.update(id, |entry| entry.own_names.clear());
         ids.into_iter().filter_map(clear).collect()
     }
@@ -234,7 +241,9 @@ impl EndpointTable {
             Some(entry) => Entry::clone(entry),
             None => Entry::new(id.clone()),
         };
+
         edit(&mut entry);
+
         // The reconciler restores a deleted interface with its route, for as long as that has addresses.
         entry.has_multicast_route &=
             !entry.ports.is_empty() || entry.placed(Placement::Interface).count() > 0;
@@ -242,19 +251,28 @@ impl EndpointTable {
         entry
             .admission
             .take_if(|admission| ports.values().all(|port| port.name != admission.port));
+
         let after = (!entry.is_empty()).then(|| Arc::new(entry));
         if before == after {
             return None;
         }
-        before.iter().for_each(|entry| self.remove(entry));
-        after.iter().for_each(|entry| self.insert(entry));
+
+        if let Some(entry) = &before {
+            self.remove(entry);
+        }
+        if let Some(entry) = &after {
+            self.insert(entry);
+        }
         Some(EntryChange { id, before, after })
     }
 
     fn insert(&mut self, entry: &Arc<Entry>) {
         let id = || entry.id.clone();
-        for it in &entry.addresses {
-            let owners = self.by_address.entry(it.cidr.address()).or_default();
+        for assignment in &entry.addresses {
+            let owners = self
+                .by_address
+                .entry(assignment.cidr.address())
+                .or_default();
             owners.insert(id());
         }
         let ports = entry.ports.keys().map(|index| (*index, id()));
@@ -267,8 +285,8 @@ impl EndpointTable {
     }
 
     fn remove(&mut self, entry: &Entry) {
-        for it in &entry.addresses {
-            unindex(&mut self.by_address, &it.cidr.address(), &entry.id);
+        for assignment in &entry.addresses {
+            unindex(&mut self.by_address, &assignment.cidr.address(), &entry.id);
         }
         for index in entry.ports.keys() {
             self.by_port.remove(index);
@@ -303,10 +321,10 @@ impl EntryChange {
     }
 }
 
-/// Returns the addresses of one entry that the other lacks.
-fn difference(one: Option<&Entry>, other: Option<&Entry>) -> Vec<IpAddr> {
-    let assignments = one.into_iter().flat_map(|entry| &entry.addresses);
-    let addresses = assignments.map(|it| it.cidr.address());
+/// Returns the addresses of `entry` that `other` lacks.
+fn difference(entry: Option<&Entry>, other: Option<&Entry>) -> Vec<IpAddr> {
+    let assignments = entry.into_iter().flat_map(|entry| &entry.addresses);
+    let addresses = assignments.map(|assignment| assignment.cidr.address());
     addresses
         .filter(|address| other.is_none_or(|other| !other.has_address(*address)))
         .collect()

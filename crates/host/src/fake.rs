@@ -1,4 +1,4 @@
-//! A host for tests: facts that changes really change, and a keeper in virtual time.
+//! A fake host for tests: repairs change its observed state, and its reconciler runs in virtual time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -27,7 +27,7 @@ pub(crate) struct Host {
     pub(crate) desired: Desired,
     pub(crate) reconciler: Reconciler,
     now: Instant,
-    /// What every change is answered with.
+    /// The error with which every change fails, if any.
     pub(crate) refusal: Option<&'static str>,
     pub(crate) looks: usize,
     pub(crate) tries: usize,
@@ -37,7 +37,8 @@ pub(crate) struct Host {
 }
 
 impl Host {
-    /// With a bridge, the data plane's port, a container and an exposed address, all made by the keeper.
+    /// Creates a host with a bridge, the data plane's port, a container and an exposed address, all set up by the
+    /// reconciler.
     pub(crate) fn set_up() -> Self {
         let now = beginning();
         let mut port = link(2, "vethwe-bridge", LinkKind::Tun);
@@ -101,7 +102,7 @@ impl Host {
         host
     }
 
-    /// Looks and repairs whenever the keeper says, for so long.
+    /// Advances time by `time`, scanning and repairing whenever the reconciler asks.
     pub(crate) fn run(&mut self, time: Duration) {
         let end = self.now + time;
         while self.reconciler.poll_timeout().0 <= end {
@@ -123,12 +124,12 @@ impl Host {
         self.now = end;
     }
 
-    /// The kernel tells that something changed.
+    /// Simulates a change notification from the kernel.
     pub(crate) fn notice(&mut self) {
         self.reconciler.handle_event(self.now);
     }
 
-    /// What the operator heard since the last time.
+    /// Returns the notices since the last call.
     pub(crate) fn told(&mut self) -> Vec<String> {
         let notices = std::iter::from_fn(|| self.reconciler.poll_notice());
         let words = |notice| match notice {
@@ -239,7 +240,7 @@ impl Host {
         }
     }
 
-    /// The facts without what a bridge made anew has otherwise: its index.
+    /// Returns the observed state without the bridge's index, which changes when the bridge is recreated.
     pub(crate) fn normal(&self) -> Observed {
         Self::normalised(&self.observed)
     }
@@ -273,7 +274,7 @@ fn set(link: &mut Link, property: &Property) {
         Property::CallsIp6tables => link.calls_ip6tables = Some(true),
         Property::NoSnooping => link.multicast_snooping = Some(false),
         Property::Up => link.up = true,
-        // That is no matter of the link.
+        // This is not a property of the link itself.
         Property::NoOwnAddress => {}
     }
 }

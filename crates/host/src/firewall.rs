@@ -128,9 +128,11 @@ impl Chains {
                 Action::Drop => return Some(closed_at(at)),
                 Action::Log | Action::Continue => {}
             }
+
             let Some(target) = rule.targets.first() else {
                 continue;
             };
+
             match self.ending(target, hook, depth + 1) {
                 None => {}
                 Some(Ending::Open) => return Some(Ending::Open),
@@ -153,6 +155,7 @@ impl Chains {
             let below = rule.targets.iter().flat_map(|name| self.rules_from(name));
             below.chain([rule]).any(|rule| rule.action == Action::Log)
         };
+
         let tail = rules
             .iter()
             .rposition(|rule| !is_general(rule))
@@ -172,7 +175,7 @@ impl Chains {
         let mut others = self
             .0
             .iter()
-            .filter(|(_, chain)| chain.hook.is_some_and(|its| its != hook));
+            .filter(|(_, chain)| chain.hook.is_some_and(|other| other != hook));
         others.any(|(base, _)| self.reachable(base).contains(name))
     }
 
@@ -186,7 +189,8 @@ impl Chains {
 
     /// Returns a chain and all chains that it leads to.
     fn reachable<'a>(&'a self, name: &'a str) -> BTreeSet<&'a str> {
-        let (mut found, mut next) = (BTreeSet::new(), vec![name]);
+        let mut found = BTreeSet::new();
+        let mut next = vec![name];
         while let Some(name) = next.pop() {
             if let Some(chain) = self.0.get(name).filter(|_| found.insert(name)) {
                 next.extend(

@@ -27,6 +27,7 @@ impl IfaliasTag {
         // The text form must be one line, with the id before the display name.
         let visible = |c: char| if c.is_control() { '?' } else { c };
         let called: String = called.chars().map(visible).collect();
+
         let room = ALIAS_BYTES_MAX.saturating_sub(MARK.len() + ident.len() + 1);
         let end = (0..=called.len().min(room))
             .rev()

@@ -60,6 +60,7 @@ impl Liveness {
                 self.push_event(id, event);
             }
         }
+
         for id in &self.plugged {
             if self.ended.remove(id) {
                 self.events.push_back((id.clone(), LivenessEvent::Started));

@@ -18,6 +18,8 @@ const LOOK_PAUSE: Duration = Duration::from_millis(500);
 /// The initial and maximum backoff before a resource is repaired again.
 const REPAIR_PAUSE_MIN: Duration = Duration::from_millis(250);
 const REPAIR_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// The most times that the backoff is doubled, which keeps the shift from overflowing.
+const DOUBLINGS_MAX: u32 = 16;
 /// A resource's backoff is reset after this long without a fault.
 const CALM: Duration = Duration::from_secs(60);
 
@@ -99,7 +101,7 @@ impl Record {
     /// Returns the earliest time of the next attempt.
     fn next_try(&self) -> Option<Instant> {
         let doublings = self.times.checked_sub(1)?;
-        let pause = REPAIR_PAUSE_MIN.saturating_mul(1 << doublings.min(16));
+        let pause = REPAIR_PAUSE_MIN.saturating_mul(1 << doublings.min(DOUBLINGS_MAX));
         Some(self.tried_at? + pause.min(REPAIR_PAUSE_MAX))
     }
 
@@ -144,6 +146,7 @@ impl Reconciler {
         self.due = (now + LOOK_PERIOD, "usual look");
         self.follows_new_bridge = [false, self.follows_new_bridge[0]];
         self.close(&found, now);
+
         let mut repairs = Vec::new();
         for repair in found {
             let record = self.records.entry(repair.resource.clone());
@@ -158,14 +161,17 @@ impl Reconciler {
             if !record.is_wrong {
                 record.follows_bridge = self.follows_new_bridge[1];
             }
+
             record.is_wrong = true;
             record.why.clone_from(&repair.why);
+
             let can_wait = !repair.is_update() || record.error.is_some();
             match record.next_try().filter(|at| can_wait && *at > now) {
                 Some(at) => self.look_by(at.max(now + LOOK_PAUSE), "time to try again"),
                 None => repairs.push(repair),
             }
         }
+
         if !self.is_set_up && repairs.is_empty() {
             // Initial set-up does not count towards backoff.
             self.records.retain(|_, record| record.is_wrong);
@@ -195,11 +201,14 @@ impl Reconciler {
         let Some(record) = self.records.get_mut(&repair.resource) else {
             return;
         };
+
         if !repair.is_update() || result.is_err() {
             record.times += 1;
             record.tried_at = Some(now);
         }
-        let (resource, why) = (repair.resource.clone(), repair.why.clone());
+
+        let resource = repair.resource.clone();
+        let why = repair.why.clone();
         match result {
             Ok(()) => {
                 let is_bridge = repair.change == Change::MakeBridge;
@@ -257,9 +266,9 @@ impl Reconciler {
         })
     }
 
-    fn look_by(&mut self, at: Instant, why: &'static str) {
+    fn look_by(&mut self, at: Instant, reason: &'static str) {
         if at < self.due.0 {
-            self.due = (at, why);
+            self.due = (at, reason);
         }
     }
 }

@@ -205,6 +205,7 @@ pub fn role(command: &str, container: &str) -> Option<Role> {
             "stop" | "stop-router" | "stop-proxy" | "stop-plugin" | "reset" => Some(Role::Stop),
             _ => None,
         });
+
     let docker_calls = words.split(|word| file_name(word) == "docker").skip(1);
     let by_docker = docker_calls.filter_map(|arguments| docker_role(arguments, container));
     let is_router = words

@@ -132,8 +132,8 @@ impl WorkQueue {
         {
             *is_unwanted = true;
         }
-        let is_meant = |(waiting, phase): &(_, Phase)| *waiting == id && !phase.is_barrier();
-        if let Some(at) = self.waiting.iter().position(is_meant) {
+        let is_cancellable = |(waiting, phase): &(_, Phase)| *waiting == id && !phase.is_barrier();
+        if let Some(at) = self.waiting.iter().position(is_cancellable) {
             self.waiting.remove(at);
             self.dropped.push_back(id);
         }
@@ -172,6 +172,7 @@ impl WorkQueue {
         if let Some(id) = self.dropped.pop_front() {
             return Some((id, Step::End(End::Cancelled)));
         }
+
         let (id, phase) = self.current.take().or_else(|| self.waiting.pop_front())?;
         let phase = phase.checked();
         let step = phase.step();
@@ -234,6 +235,7 @@ impl Phase {
             granted.push(*grant);
             return self;
         }
+
         match (self, outcome) {
             (Self::Allocating { granted, .. }, Outcome::Cancelled) => {
                 Self::undo(&granted, &[], End::Cancelled)

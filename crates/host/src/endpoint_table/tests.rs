@@ -140,7 +140,7 @@ fn a_container_loses_the_names_of_its_docker_networks_with_its_own() {
     }
     assert_eq!(table.apply(TableEvent::NamesRemoved(id(owners[1]))), []);
     table.apply(TableEvent::NamesRemoved(id("web")));
-    let named = table.entries().filter(|it| !it.own_names.is_empty());
+    let named = table.entries().filter(|entry| !entry.own_names.is_empty());
     assert_eq!(ids(named), [owners[2]]);
 }
 
