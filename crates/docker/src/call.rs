@@ -1,4 +1,4 @@
-//! What a request asks of the engine, as far as the proxy has to do with it. Everything else passes untouched.
+//! Classifies the Docker Engine requests that the proxy handles. All others pass through unchanged.
 
 use serde::Serialize;
 
@@ -9,13 +9,13 @@ pub const INSPECT_NETWORK: &str = "weave";
 /// The first API version in which a container is created for a platform.
 const CREATES_FOR_PLATFORM: Version = (1, 41);
 
-/// Longest id or name of a container, characters.
+/// The maximum length of a container's id or name, in characters.
 const REFERENCE_CHARS_MAX: usize = 255;
 
 /// Major and minor number of a version of the API.
 pub type Version = (u32, u32);
 
-/// What is asked for.
+/// The operation that a request asks for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Call {
     /// A new container.
@@ -26,15 +26,15 @@ pub enum Call {
     DisconnectFromWeave,
     /// The start of a container.
     Start(String),
-    /// The end of a container and its start.
+    /// The restart of a container.
     Restart(String),
-    /// How a container is.
+    /// The description of a container.
     Inspect(String),
     /// An image of a container.
     Commit(String),
     /// The description of a process that `exec` started.
     InspectExec(String),
-    /// Nothing of ours.
+    /// A request that the proxy does not handle.
     Other,
 }
 
@@ -93,27 +93,29 @@ impl Platform {
 /// A call, and the version of the API it is written for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Asked {
-    /// The version in the path; without one the engine's own is meant.
+    /// The API version in the path. Without one, Docker Engine uses its own.
     pub version: Option<Version>,
-    /// What is asked for.
+    /// The operation that a request asks for.
     pub call: Call,
 }
 
-/// Reads method and target of a request.
+/// Classifies a request by its method and target.
 pub fn asked(method: &str, target: &str) -> Asked {
-    // Whoever takes us for a proxy of the web names the host as well.
+    // A client that treats us as a web proxy includes the host in the target.
     let path = match target.split_once("://") {
         Some((_, rest)) if !target.starts_with('/') => {
             rest.find('/').map_or("", |start| &rest[start..])
         }
         Some(_) | None => target,
     };
+
     let (path, query) = path.split_once('?').unwrap_or((path, ""));
     let mut parts = path.strip_prefix('/').unwrap_or(path).split('/').peekable();
     let version = parts.peek().and_then(|part| version(part));
     if version.is_some() {
         parts.next();
     }
+
     let parts: Vec<&str> = parts.take(4).collect();
     let about = |call: fn(String) -> Call, text: &str| reference(text).map(call);
     let call = match (method, parts.as_slice()) {
@@ -128,6 +130,7 @@ pub fn asked(method: &str, target: &str) -> Asked {
         ("GET", ["exec", id, "json"]) => about(Call::InspectExec, id),
         _ => None,
     };
+
     Asked {
         version,
         call: call.unwrap_or(Call::Other),
@@ -143,7 +146,7 @@ fn create_query(query: &str, version: Option<Version>) -> CreateQuery {
     }
 }
 
-/// `v1.41`; later parts do not matter.
+/// Parses a version such as `v1.41`. Further components are ignored.
 fn version(part: &str) -> Option<Version> {
     let mut numbers = part.strip_prefix('v')?.split('.');
     let major = numbers.next()?.parse().ok()?;
@@ -156,7 +159,7 @@ pub fn connected_container(json: &[u8]) -> Option<String> {
     reference(&Object::parse(json)?.text("Container").ok()?)
 }
 
-/// An id or a name; nothing else may go into the path of a request of ours.
+/// Returns the text if it is a valid id or name. Nothing else may go into the path of the proxy's own requests.
 fn reference(text: &str) -> Option<String> {
     let text = decoded(text);
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "_.-".contains(c);
@@ -165,18 +168,18 @@ fn reference(text: &str) -> Option<String> {
     is_reference.then_some(text)
 }
 
-/// The first parameter of this name, unless it is empty.
+/// Returns the first query parameter of this name, unless it is empty.
 fn parameter(query: &str, name: &str) -> Option<String> {
     let pairs = query
         .split('&')
         .map(|pair| pair.split_once('=').unwrap_or((pair, "")));
-    let mut meant = pairs.filter(|(key, _)| decoded(key) == name);
-    let (_, value) = meant.next()?;
+    let mut matching = pairs.filter(|(key, _)| decoded(key) == name);
+    let (_, value) = matching.next()?;
     let value = decoded(&value.replace('+', " "));
     (!value.is_empty()).then_some(value)
 }
 
-/// Text without the percent signs of URLs. What is no text after that is no name of anything.
+/// Decodes percent-encoding. Invalid UTF-8 is replaced, so the result then matches no name.
 fn decoded(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();

@@ -167,6 +167,7 @@ impl Listing {
                 "{cause}, nor any other: list this host's services in Weft's setting compose-projects"
             );
         }
+
         format!(
             "{cause}: use 'docker compose up -d --no-deps {}', or add {name} to Weft's setting compose-projects",
             own.join(" ")
@@ -187,6 +188,7 @@ fn parse_lists(
                 "invalid {flag} {value:?}: give a project and a list, as in {example}"
             ));
         };
+
         if !is_project(project) {
             return Err(format!(
                 "invalid {flag} {value:?}: a project's name has only small letters, digits, - and _; 'docker compose ls' shows it"

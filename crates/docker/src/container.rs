@@ -27,15 +27,15 @@ pub struct Container {
     pub name: String,
     /// Its first process, while it runs.
     pub pid: Option<u32>,
-    /// What its processes are told when they ask for the name of their host.
+    /// The host name that its processes see.
     pub host_name: String,
     /// The domain of that name; may be empty.
     pub domain: String,
     /// Names that its user added.
     pub extra_hosts: Vec<String>,
-    /// Where the engine keeps its `/etc/hosts`; empty if nowhere.
+    /// The file that Docker Engine mounts as its `/etc/hosts`; empty if there is none.
     pub hosts_path: String,
-    /// Whether its first program is ours.
+    /// Whether its entry point is Weft's wait program.
     pub waits: bool,
     /// Its `--link` options.
     pub links: Vec<String>,
@@ -190,29 +190,38 @@ struct HostConfig {
 }
 
 impl Container {
-    /// Reads what the engine says of one.
+    /// Parses Docker Engine's description of a container.
     pub fn parse(json: &[u8]) -> Result<Self, serde_json::Error> {
-        let told: Described = serde_json::from_slice(json)?;
-        let entrypoint = told.config.entrypoint.unwrap_or_default();
-        let networks = told.network_settings.and_then(|settings| settings.networks);
-        let sysctls = told.host_config.sysctls.iter().flatten();
+        let described: Described = serde_json::from_slice(json)?;
+        let entrypoint = described.config.entrypoint.unwrap_or_default();
+        let networks = described
+            .network_settings
+            .and_then(|settings| settings.networks);
+
+        let sysctls = described.host_config.sysctls.iter().flatten();
         let is_set = |ending: &str| {
             let mut sysctls = sysctls.clone();
             sysctls.any(|(name, value)| name.ends_with(ending) && value != "0")
         };
+
         let disables_ipv6 = is_set("disable_ipv6");
         let disables_all_ipv6 = is_set(".all.disable_ipv6") || is_set(".default.disable_ipv6");
+
         let waits = entrypoint.first().is_some_and(|first| first == PROGRAM);
-        let mut binds = told.host_config.binds.iter().flatten();
-        let exposed = told.config.exposed_ports.unwrap_or_default();
+        let mut binds = described.host_config.binds.iter().flatten();
+
+        let exposed = described.config.exposed_ports.unwrap_or_default();
         let exposed_ports = Vec::from_iter(exposed.keys().cloned());
-        let published = Some(exposed).filter(|_| told.host_config.publish_all_ports);
-        let labels = told.config.labels.unwrap_or_default();
-        let health = told.state.health.map(|health| health.status);
+        let published = Some(exposed).filter(|_| described.host_config.publish_all_ports);
+
+        let labels = described.config.labels.unwrap_or_default();
+        let health = described.state.health.map(|health| health.status);
+
         let networks = networks.unwrap_or_default();
         let is_on_weave_network = networks.contains_key(INSPECT_NETWORK);
         let endpoints = Vec::from_iter(networks.into_values());
-        let shares_volumes = told
+
+        let shares_volumes = described
             .host_config
             .volumes_from
             .is_some_and(|sources| !sources.is_empty());
@@ -221,41 +230,41 @@ impl Container {
         Ok(Self {
             disables_ipv6,
             disables_all_ipv6,
-            is_from_proxy: waits && binds.any(|it| it.contains(&format!(":{DIRECTORY}:ro"))),
-            image: told.image.unwrap_or_default(),
+            is_from_proxy: waits && binds.any(|bind| bind.contains(&format!(":{DIRECTORY}:ro"))),
+            image: described.image.unwrap_or_default(),
             ports: ports::bindings(
-                told.host_config.port_bindings.unwrap_or_default(),
+                described.host_config.port_bindings.unwrap_or_default(),
                 published.unwrap_or_default(),
             ),
-            dns_servers: told.host_config.dns.unwrap_or_default(),
-            resolv_conf_path: told.resolv_conf_path.unwrap_or_default(),
-            id: told.id,
-            name: told.name.trim_start_matches('/').to_owned(),
-            pid: Some(told.state.pid).filter(|pid| told.state.running && *pid != 0),
-            host_name: told.config.hostname,
-            domain: told.config.domainname,
-            extra_hosts: told.host_config.extra_hosts.unwrap_or_default(),
-            hosts_path: told.hosts_path.unwrap_or_default(),
+            dns_servers: described.host_config.dns.unwrap_or_default(),
+            resolv_conf_path: described.resolv_conf_path.unwrap_or_default(),
+            id: described.id,
+            name: described.name.trim_start_matches('/').to_owned(),
+            pid: Some(described.state.pid).filter(|pid| described.state.running && *pid != 0),
+            host_name: described.config.hostname,
+            domain: described.config.domainname,
+            extra_hosts: described.host_config.extra_hosts.unwrap_or_default(),
+            hosts_path: described.hosts_path.unwrap_or_default(),
             waits,
-            links: told.host_config.links.unwrap_or_default(),
-            hostname_path: told.hostname_path.unwrap_or_default(),
+            links: described.host_config.links.unwrap_or_default(),
+            hostname_path: described.hostname_path.unwrap_or_default(),
             endpoints,
             is_on_weave_network,
             is_healthy: health.as_ref().map(|status| status == "healthy"),
             health,
             is_hook: hook_service.is_some(),
             service: hook_service.or_else(|| Service::from_labels(&labels)),
-            created: told.created,
+            created: described.created,
             exposed_ports,
-            dns_options: told.host_config.dns_options.unwrap_or_default(),
-            stop_signal: told.config.stop_signal.unwrap_or_default(),
+            dns_options: described.host_config.dns_options.unwrap_or_default(),
+            stop_signal: described.config.stop_signal.unwrap_or_default(),
             labels,
-            network_mode: told.host_config.network_mode,
-            variables: told.config.env.unwrap_or_default(),
+            network_mode: described.host_config.network_mode,
+            variables: described.config.env.unwrap_or_default(),
         })
     }
 
-    /// What its environment says of a variable, whose name is given with the sign `=`.
+    /// Returns the value of an environment variable. `name` includes the `=`.
     pub fn variable(&self, name: &str) -> Option<&str> {
         self.variables
             .iter()
@@ -366,6 +375,7 @@ impl Container {
         let Some(service) = &self.service else {
             return Vec::new();
         };
+
         let mut names = BTreeSet::from([&self.name]);
         names.extend((!service.is_one_off).then_some(&service.name));
         names.extend(endpoints.iter().flat_map(|endpoint| self.aliases(endpoint)));
@@ -402,7 +412,7 @@ impl Container {
         all.filter(move |alias| !is_implied(alias))
     }
 
-    /// The addresses it asks for, or why it is left alone.
+    /// Returns the addresses that it asks for, or why it is not attached.
     pub fn addresses(&self, gives_unasked: bool) -> Result<Vec<String>, Exclusion> {
         if self.joins_beside() {
             return membership::addresses("bridge", &self.variables, true);

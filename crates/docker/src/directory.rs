@@ -73,6 +73,7 @@ impl Filters {
         if json.is_empty() {
             return Ok(Self::default());
         }
+
         let given: BTreeMap<String, Values> =
             serde_json::from_str(json).map_err(|_| "cannot read these filters".to_owned())?;
 

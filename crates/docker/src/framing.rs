@@ -1,16 +1,16 @@
 //! Where messages of HTTP/1.1 begin and end (RFC 9112).
 //!
-//! The proxy passes bytes on as they came, so all it needs of a message is its end: by a length, by chunks, or
-//! with the connection. The last is also what an upgrade and Docker's hijacked streams are: from there on both
-//! sides talk freely.
+//! The proxy forwards bytes unchanged, so it only needs to find the end of a message: by its length, by its chunks, or
+//! at the end of the connection. The last also applies to upgrades and Docker's hijacked streams, after which both
+//! sides send freely.
 
-/// Largest head of a message, bytes: what the engine itself takes.
+/// The largest message head, in bytes. Docker Engine has the same limit.
 pub const HEAD_BYTES_MAX: usize = 1 << 20;
 /// Most fields in a head.
 const FIELDS_MAX: usize = 256;
 /// Longest line between chunks, bytes.
 const LINE_BYTES_MAX: usize = 4096;
-/// Most bytes behind the last chunk.
+/// The most bytes after the last chunk.
 const TRAILER_BYTES_MAX: usize = 64 << 10;
 /// The status that ends HTTP on a connection.
 const SWITCHING_PROTOCOLS: u16 = 101;
@@ -18,11 +18,11 @@ const SWITCHING_PROTOCOLS: u16 = 101;
 /// How the end of a body is found.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Body {
-    /// After so many bytes.
+    /// The body has this many bytes.
     Length(u64),
     /// After the last of its chunks.
     Chunked,
-    /// With the connection. Meanwhile the other side may talk too.
+    /// The body ends with the connection. Meanwhile the other side may send too.
     UntilEnd,
 }
 
@@ -33,13 +33,13 @@ pub struct Request {
     pub method: String,
     /// The path with its query, as it was sent.
     pub target: String,
-    /// What follows.
+    /// How its body ends.
     pub body: Body,
-    /// Whether the client sends the body only once it is told to.
+    /// Whether the client waits for `100 Continue` before it sends the body.
     pub expects_continue: bool,
-    /// Whether the body is said to be JSON.
+    /// Whether the content type is JSON.
     pub is_json: bool,
-    /// Whether it names a file as its host, as clients of old do; engines refuse that by now.
+    /// Whether its `Host` is a file path, as old clients send it. Current versions of Docker Engine reject that.
     pub has_odd_host: bool,
 }
 
@@ -48,17 +48,17 @@ pub struct Request {
 pub struct Response {
     /// The status.
     pub status: u16,
-    /// What follows.
+    /// How its body ends.
     pub body: Body,
 }
 
 impl Response {
-    /// Whether the response itself is still to come.
+    /// Returns whether this is an interim response, which the final one follows.
     pub const fn is_interim(self) -> bool {
         self.status < 200 && self.status != SWITCHING_PROTOCOLS
     }
 
-    /// Whether what was asked for was done.
+    /// Returns whether the status is 2xx.
     pub const fn is_success(self) -> bool {
         self.status >= 200 && self.status < 300
     }
@@ -78,10 +78,10 @@ pub enum FramingError {
     /// The head does not end.
     #[error("the HTTP header is too large")]
     HeadTooLarge,
-    /// The end cannot be told.
+    /// The length of the body is ambiguous.
     #[error("the length of the HTTP message is ambiguous")]
     Length,
-    /// Chunks that are none.
+    /// The chunked encoding is malformed.
     #[error("malformed HTTP chunk")]
     Chunk,
 }
@@ -96,23 +96,27 @@ impl From<httparse::Error> for FramingError {
     }
 }
 
-/// The head of a request and its length in bytes; `None` while it is not whole.
+/// Parses the head of a request, and returns it with its length in bytes. Returns `None` while it is incomplete.
 pub fn request(bytes: &[u8]) -> Result<Option<(Request, usize)>, FramingError> {
     if bytes.starts_with(b"PRI * HTTP/2") {
         return Err(FramingError::Http2);
     }
+
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let mut parsed = httparse::Request::new(&mut fields);
     let httparse::Status::Complete(length) = parsed.parse(bytes)? else {
         return unfinished(bytes);
     };
+
     let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
-    let has =
-        |name, meant: &str| values(parsed.headers, name).any(|v| v.eq_ignore_ascii_case(meant));
+    let has = |name, expected: &str| {
+        values(parsed.headers, name).any(|v| v.eq_ignore_ascii_case(expected))
+    };
     let is_json = values(parsed.headers, "content-type").any(|value| {
         let kind = value.split(';').next().unwrap_or_default().trim();
         kind.eq_ignore_ascii_case("application/json")
     });
+
     let request = Request {
         method: text(parsed.method),
         target: text(parsed.path),
@@ -124,7 +128,8 @@ pub fn request(bytes: &[u8]) -> Result<Option<(Request, usize)>, FramingError> {
     Ok(Some((request, length)))
 }
 
-/// The head of the response to a request of this method, and its length in bytes; `None` while it is not whole.
+/// Parses the head of the response to a request of this method, and returns it with its length in bytes. Returns `None`
+/// while it is incomplete.
 pub fn response(bytes: &[u8], method: &str) -> Result<Option<(Response, usize)>, FramingError> {
     let mut fields = [httparse::EMPTY_HEADER; FIELDS_MAX];
     let mut parsed = httparse::Response::new(&mut fields);
@@ -148,7 +153,7 @@ fn unfinished<T>(bytes: &[u8]) -> Result<Option<T>, FramingError> {
     Ok(None)
 }
 
-/// What a head says about the end of the body. Where two who read it could differ, nobody is to guess.
+/// Returns how the header fields delimit the body. Fails wherever two parsers could disagree.
 fn declared(
     fields: &[httparse::Header<'_>],
     version: Option<u8>,
@@ -156,15 +161,18 @@ fn declared(
     let mut codings = values(fields, "transfer-encoding");
     if let Some(coding) = codings.next() {
         let is_plain = coding.eq_ignore_ascii_case("chunked") && codings.next().is_none();
-        let is_known = is_plain && version == Some(1);
-        return is_known
-            .then_some(Some(Body::Chunked))
-            .ok_or(FramingError::Length);
+        let is_http_1_1 = version == Some(1);
+        if !is_plain || !is_http_1_1 {
+            return Err(FramingError::Length);
+        }
+        return Ok(Some(Body::Chunked));
     }
+
     let mut lengths = values(fields, "content-length");
     let Some(length) = lengths.next() else {
         return Ok(None);
     };
+
     let is_number = !length.is_empty() && length.bytes().all(|byte| byte.is_ascii_digit());
     let is_same = lengths.all(|other| other == length);
     let number = length.parse().ok().filter(|_| is_number && is_same);
@@ -173,35 +181,37 @@ fn declared(
         .ok_or(FramingError::Length)
 }
 
-/// The values of a field. One that is no text is no value we look for.
+/// Returns the values of a header field. A value that is not UTF-8 is replaced by one that matches nothing.
 fn values<'a>(
     fields: &'a [httparse::Header<'a>],
     name: &'static str,
 ) -> impl Iterator<Item = &'a str> {
-    let meant = fields
+    let matching = fields
         .iter()
         .filter(move |field| field.name.eq_ignore_ascii_case(name));
-    meant.map(|field| std::str::from_utf8(field.value).map_or("\u{fffd}", str::trim))
+    matching.map(|field| std::str::from_utf8(field.value).map_or("\u{fffd}", str::trim))
 }
 
-/// The same head for another body, of this many bytes; or for the one it has, with a host that engines take.
+/// Returns the head for a new body of `length` bytes, or for its own body if that is `None`. A `Host` that Docker
+/// Engine would reject is replaced.
 pub fn with_length(head: &[u8], length: Option<usize>) -> Vec<u8> {
     let mut lines = head.split_inclusive(|byte| *byte == b'\n');
     let mut changed: Vec<u8> = lines.next().unwrap_or_default().to_vec();
     for line in lines {
         let name = line.split(|byte| *byte == b':').next().unwrap_or_default();
-        let is = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
+        let has_name = |other: &str| name.eq_ignore_ascii_case(other.as_bytes());
         let is_about_body = ["content-length", "transfer-encoding", "trailer", "expect"]
             .into_iter()
-            .any(is);
+            .any(has_name);
         let is_end = line == b"\r\n" || line == b"\n";
         let is_dropped = is_end || length.is_some() && is_about_body;
-        if is("host") && value_starts_with_slash(line) {
+        if has_name("host") && value_starts_with_slash(line) {
             changed.extend_from_slice(b"Host: docker\r\n");
         } else if !is_dropped {
             changed.extend_from_slice(line);
         }
     }
+
     if let Some(length) = length {
         changed.extend_from_slice(format!("Content-Length: {length}\r\n").as_bytes());
     }
@@ -234,7 +244,9 @@ pub fn http2_refusal() -> Vec<u8> {
         ]
         .concat()
     };
-    let (last_stream, reason) = ([0; 4], FramingError::Http2.to_string());
+
+    let last_stream = [0; 4];
+    let reason = FramingError::Http2.to_string();
     let payload = [
         &last_stream,
         &HTTP_1_1_REQUIRED.to_be_bytes(),
@@ -249,13 +261,13 @@ fn value_starts_with_slash(line: &[u8]) -> bool {
     value.into_iter().find(|byte| !byte.is_ascii_whitespace()) == Some(&b'/')
 }
 
-/// What is still to come of a body.
+/// The unread part of a body.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Rest(State);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum State {
-    /// So many bytes.
+    /// This many bytes remain.
     Length(u64),
     UntilEnd,
     /// In the line with a chunk's length.
@@ -264,13 +276,13 @@ enum State {
         is_number: bool,
         length: usize,
     },
-    /// In a chunk, so many bytes before its end.
+    /// In a chunk, of which this many bytes remain.
     Chunk(u64),
-    /// In the two bytes behind a chunk.
+    /// In the CRLF after a chunk.
     ChunkEnd {
         has_return: bool,
     },
-    /// Behind the last chunk, in a line of so many bytes.
+    /// In the trailer. `line` counts the bytes of the current line, and `length` those of the whole trailer.
     Trailer {
         line: usize,
         length: usize,
@@ -286,7 +298,7 @@ const SIZE: State = State::Size {
 };
 
 impl Rest {
-    /// All of it.
+    /// Starts at the beginning of a body.
     pub const fn new(body: Body) -> Self {
         Self(match body {
             Body::Length(0) => State::Over,
@@ -296,12 +308,13 @@ impl Rest {
         })
     }
 
-    /// Whether nothing is to come.
+    /// Returns whether the whole body has been read.
     pub fn is_over(&self) -> bool {
         self.0 == State::Over
     }
 
-    /// Reads on. Returns how many of the bytes belong to the body; what it says is told to `content`.
+    /// Consumes more input, and returns how many of the bytes belong to the body. Passes the decoded payload to
+    /// `content`.
     pub fn read(
         &mut self,
         bytes: &[u8],
@@ -340,7 +353,7 @@ impl Rest {
 }
 
 impl State {
-    /// What follows a byte between chunks.
+    /// Returns the state after one byte of chunk framing.
     fn after(self, byte: u8) -> Result<Self, FramingError> {
         Ok(match self {
             Self::Size { length: 0, .. } if !byte.is_ascii_hexdigit() => {

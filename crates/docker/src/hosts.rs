@@ -12,8 +12,8 @@ const LOCAL: [(&str, &str); 6] = [
     ("ff02::2", "ip6-allrouters"),
 ];
 
-/// Writes the file for a host name, which may be without a domain. `extra` are the names the user added, in the
-/// engine's form; what stands there for an address of the engine's choice is read off the file it wrote.
+/// Returns the file for a host name, whose domain may be empty. `extra` has the names that the user added, in Docker
+/// Engine's format. An address that Docker Engine chooses is looked up in the file that it has `written`.
 pub fn hosts(
     (host_name, domain): (&str, &str),
     addresses: &[Ipv4Addr],
@@ -28,6 +28,7 @@ pub fn hosts(
         Some((first, _)) => format!("{host_name} {first}"),
         None => host_name.to_owned(),
     };
+
     let mut text = "# created by Weave - BEGIN\n# container hostname\n".to_owned();
     for address in addresses.iter().filter(|_| names.split(' ').all(is_name)) {
         line(&mut text, &address.to_string(), &names);
@@ -47,6 +48,7 @@ pub fn hosts(
             }
         }
     }
+
     text.push_str("\n# default localhost entries\n");
     for (address, names) in LOCAL {
         line(&mut text, address, names);
@@ -63,11 +65,13 @@ pub fn link_lines(links: &[String], written: &str) -> String {
             .iter()
             .any(|link| link.rsplit('/').next() == Some(name))
     };
+
     let is_link = |line: &&str| {
         line.split_once('\t').is_some_and(|(address, names)| {
             address.parse::<IpAddr>().is_ok() && names.split(' ').next().is_some_and(is_alias)
         })
     };
+
     written
         .lines()
         .filter(is_link)
@@ -86,7 +90,7 @@ fn line(text: &mut String, address: &str, names: &str) {
     let _ = writeln!(text, "{address:<15} {names}");
 }
 
-/// Whether a text is one name, and neither more nor a comment.
+/// Returns whether a text is a single name, without whitespace or a comment.
 fn is_name(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_ascii_graphic() && c != '#')
 }
@@ -95,12 +99,12 @@ fn addresses_of(name: &str, written: &str) -> Vec<IpAddr> {
     let lines = written
         .lines()
         .map(|line| line.split('#').next().unwrap_or_default());
-    let meant = lines.filter_map(|line| {
+    let matching = lines.filter_map(|line| {
         let mut words = line.split_whitespace();
         let address = words.next()?.parse().ok()?;
         words.any(|word| word == name).then_some(address)
     });
-    meant.collect()
+    matching.collect()
 }
 
 #[cfg(test)]

@@ -1,13 +1,13 @@
-//! What the Docker API proxy knows: where messages of HTTP end, which of them matter, and what is changed in them
-//! so that a container joins the network before its first instruction runs (docs/protocol/docker.md A, `docs/docker.md`).
+//! The logic of the Docker API proxy: where HTTP messages end, which of them matter, and how they are rewritten so that
+//! a container joins the network before its first instruction runs (docs/protocol/docker.md A, `docs/docker.md`).
 //!
 //! ```text
 //!   client ─► framing ─► call ──┬─ anything else ─────────────► engine, byte for byte
 //!                               └─ create, start, commit ─► rewrite ─► engine
 //! ```
 //!
-//! Pure: the daemon's `proxy` has the sockets and asks the engine. What comes from outside is hostile until it
-//! is parsed, bounded, and never a reason to panic.
+//! This crate performs no I/O: the daemon's `proxy` owns the sockets and queries Docker Engine. All input is untrusted
+//! until it is parsed. It is bounded, and must never cause a panic.
 
 #![forbid(unsafe_code)]
 
@@ -25,9 +25,9 @@ pub mod ports;
 pub mod rewrite;
 pub mod signal;
 
-/// The program that containers wait by, as containers see it.
+/// The path of the wait program inside a container.
 pub const PROGRAM: &str = "/w/w";
-/// The variable by which containers hear how many seconds to wait for it, with its sign.
+/// The environment variable, with its `=`, that sets the wait program's timeout in seconds.
 pub const PATIENCE: &str = "WEAVE_WAIT_SECS=";
-/// The directory it is mounted at.
+/// The directory at which the wait program is mounted.
 pub const DIRECTORY: &str = "/w";

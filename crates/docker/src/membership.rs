@@ -2,17 +2,17 @@
 
 use std::fmt;
 
-/// The variable that a container says its wishes by.
+/// The environment variable with which a container requests addresses.
 const VARIABLE: &str = "WEAVE_CIDR=";
 
-/// Why a container is left alone.
+/// Why a container is not attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Exclusion {
     /// It shares another's network or has one of its own.
     Network(String),
-    /// It asks for that.
+    /// It sets `WEAVE_CIDR=none`.
     Asked,
-    /// It asks for no address, and none is given unasked.
+    /// It requests no address, and the proxy allocates none by default.
     NoAddress,
 }
 
@@ -31,8 +31,8 @@ impl fmt::Display for Exclusion {
     }
 }
 
-/// The addresses a container asks for; none is any address in the default subnet. Of its variables the first
-/// counts.
+/// Returns the addresses that a container requests. An empty list means any address in the default subnet. The first
+/// occurrence of the variable counts.
 pub fn addresses<'a>(
     network_mode: &str,
     variables: impl IntoIterator<Item = &'a String>,

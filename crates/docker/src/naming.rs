@@ -6,7 +6,7 @@ use regex_lite::Regex;
 
 use crate::compose::SERVICE_LABEL;
 
-/// Longest host name the kernel keeps, characters.
+/// The longest host name that the kernel accepts, in characters.
 const NAME_CHARS_MAX: usize = 64;
 
 /// The proxy sets this label to `true` if the user gave no host name. The DNS name then follows the container's name.
@@ -17,13 +17,13 @@ pub const SHORT_ID_CHARS: usize = 12;
 /// How host names are made (`--hostname-from-label`, `--hostname-match`, `--hostname-replacement`).
 #[derive(Debug, Clone)]
 pub struct Naming {
-    /// The label that says the name, if a container has it.
+    /// The label that supplies the name, if a container has it.
     from_label: Option<String>,
     pattern: Regex,
     replacement: String,
 }
 
-/// A pattern that is none.
+/// The pattern is not a valid regular expression.
 #[derive(Debug, Clone, thiserror::Error)]
 #[error("Incorrect hostname match '{pattern}': {cause}")]
 pub struct WrongPattern {
@@ -32,7 +32,7 @@ pub struct WrongPattern {
 }
 
 impl Naming {
-    /// With Weave Net's words. The syntax of patterns is Weave Net's as well, without `\p{…}`.
+    /// Takes the values of Weave Net's flags. Patterns have Weave Net's syntax too, except for `\p{…}`.
     pub fn new(
         from_label: Option<String>,
         pattern: &str,
@@ -73,7 +73,7 @@ fn final_name<'a>(name: &'a str, labels: &BTreeMap<String, String>) -> &'a str {
     }
 }
 
-/// Whether a name and its domain fit into what the kernel keeps.
+/// Returns whether a host name with its domain is within the kernel's limit.
 pub fn fits(host_name: &str, domain: &str) -> bool {
     host_name.len() + 1 + domain.len() <= NAME_CHARS_MAX
 }

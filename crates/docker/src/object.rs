@@ -1,8 +1,8 @@
-//! JSON objects of which we know a few fields. The others keep their very bytes: unknown ones, large numbers, the
-//! order of all.
+//! JSON objects of which the proxy knows a few fields. All other fields keep their exact bytes and their order,
+//! including unknown fields and large numbers.
 //!
-//! Names are matched as the engine does, which does not tell small letters from capitals and lets the last of
-//! several count. `null` is as good as absent, also there.
+//! Names are matched as Docker Engine matches them: case is ignored, the last duplicate wins, and `null` counts as
+//! absent.
 
 use std::fmt;
 
@@ -15,7 +15,7 @@ use serde_json::value::{RawValue, to_raw_value};
 #[derive(Debug, Clone, Default)]
 pub struct Object(Vec<(String, Box<RawValue>)>);
 
-/// A field is not what it has to be.
+/// A field has the wrong type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("Wrong type for {field} field, expected {expected}, but got {found}")]
 pub struct WrongType {
@@ -24,7 +24,7 @@ pub struct WrongType {
     found: &'static str,
 }
 
-/// A text, or several; one counts as a list of one.
+/// A list of strings, or a single string that stands for a list of one.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum Texts {
@@ -33,12 +33,12 @@ enum Texts {
 }
 
 impl Object {
-    /// Reads an object; `None` for what is none.
+    /// Parses an object. Returns `None` if the JSON is anything else.
     pub fn parse(json: &[u8]) -> Option<Self> {
         serde_json::from_slice(json).ok()
     }
 
-    /// Writes it.
+    /// Serialises the object.
     pub fn to_json(&self) -> Vec<u8> {
         serde_json::to_vec(self).expect("texts and what was JSON before can be written")
     }
@@ -75,7 +75,7 @@ impl Object {
         })
     }
 
-    /// An object in it; an empty one if there is none.
+    /// Returns an object field, or an empty object if it is absent.
     pub fn object(&self, field: &str) -> Result<Self, WrongType> {
         Ok(self.read(field, "object")?.unwrap_or_default())
     }
@@ -90,7 +90,7 @@ impl Object {
         self.0.iter().map(|(name, _)| name.as_str())
     }
 
-    /// A text in it; an empty one if there is none.
+    /// Returns a string field, or an empty string if it is absent.
     pub fn text(&self, field: &str) -> Result<String, WrongType> {
         Ok(self.read(field, "string")?.unwrap_or_default())
     }
@@ -100,7 +100,7 @@ impl Object {
         Ok(self.read(field, "boolean")?.unwrap_or_default())
     }
 
-    /// A list of texts in it, if there is one.
+    /// Returns a field that is a list of strings, if it is present.
     pub fn texts(&self, field: &str) -> Result<Option<Vec<String>>, WrongType> {
         let texts = self.read(field, "array of strings")?;
         Ok(texts.map(|texts| match texts {
@@ -114,7 +114,7 @@ impl Object {
         self.0.retain(|(name, _)| name != key);
     }
 
-    /// Gives it a field, in the place of those of that name.
+    /// Sets a field, replacing all fields of that name at the position of the first.
     pub fn set(&mut self, field: &str, value: &impl Serialize) {
         let value = to_raw_value(value).expect("texts, numbers and objects can be written");
         let mut fields = self.0.iter();
@@ -125,7 +125,7 @@ impl Object {
     }
 }
 
-/// What a value is, in the words of JSON.
+/// Returns the name of a value's JSON type.
 fn kind(value: &RawValue) -> &'static str {
     match value.get().as_bytes().first() {
         Some(b'{') => "object",
@@ -196,10 +196,10 @@ mod tests {
         assert_eq!(object.texts("Env"), Ok(None));
         assert!(!object.object("hostconfig").expect("one").is_empty());
         assert!(object.object("Labels").expect("none").is_empty());
-        let mut one = object;
-        one.set("Cmd", &["c"]);
+        let mut changed = object;
+        changed.set("Cmd", &["c"]);
         assert_eq!(
-            one.to_json(),
+            changed.to_json(),
             br#"{"Cmd":["c"],"Env":null,"HostConfig":{"x":1}}"#
         );
     }

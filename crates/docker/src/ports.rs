@@ -6,6 +6,11 @@ use std::net::IpAddr;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
+/// IP protocol numbers.
+const TCP: u8 = 6;
+const UDP: u8 = 17;
+const SCTP: u8 = 132;
+
 /// One port of the host that is to lead to a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Binding {
@@ -42,14 +47,14 @@ pub struct DriverBinding {
 impl From<DriverBinding> for Binding {
     fn from(given: DriverBinding) -> Self {
         let protocol = match given.proto {
-            6 => "tcp".to_owned(),
-            17 => "udp".to_owned(),
-            132 => "sctp".to_owned(),
+            TCP => "tcp".to_owned(),
+            UDP => "udp".to_owned(),
+            SCTP => "sctp".to_owned(),
             other => other.to_string(),
         };
         Self {
             protocol,
-            host_address: given.host_ip.and_then(|it| it.parse().ok()),
+            host_address: given.host_ip.and_then(|address| address.parse().ok()),
             host_ports: (given.host_port, given.host_port_end.max(given.host_port)),
             port: given.port,
         }
@@ -68,6 +73,7 @@ pub(crate) fn bindings(
             hosts.push(HostPort::default());
         }
     }
+
     let all = given.iter().flat_map(|(port, hosts)| {
         hosts.iter().flatten().filter_map(move |host| {
             let (port, protocol) = port.split_once('/').unwrap_or((port, "tcp"));
@@ -83,8 +89,8 @@ pub(crate) fn bindings(
             Some(Binding {
                 protocol: protocol.to_owned(),
                 host_address: Some(&host.host_ip)
-                    .filter(|it| !it.is_empty())
-                    .map(|it| it.parse())
+                    .filter(|address| !address.is_empty())
+                    .map(|address| address.parse())
                     .transpose()
                     .ok()?,
                 host_ports: (number(first)?, number(last)?),

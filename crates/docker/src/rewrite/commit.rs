@@ -15,6 +15,7 @@ pub fn commit(json: &[u8], described: &[u8]) -> Result<Option<Vec<u8>>, WrongTyp
     else {
         return Ok(None);
     };
+
     let mut config = match Object::parse(json) {
         Some(given) if given.has("Entrypoint") => return Ok(None),
         Some(given) if !given.is_empty() => given,

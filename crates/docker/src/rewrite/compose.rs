@@ -54,6 +54,7 @@ impl Creation {
             endpoint.remove("Aliases");
             endpoints.set(&network, &endpoint);
         }
+
         networking.set("EndpointsConfig", &endpoints);
         self.body.set("NetworkingConfig", &networking);
         Ok(())
@@ -142,16 +143,19 @@ impl Creation {
         if names.server.is_none() || !given.is_empty() {
             return Ok(false);
         }
+
         let domain = names.domain.trim_end_matches('.');
 
         let mut search = vec![format!("{}.{domain}", service.project)];
-        search.extend((!is_listed).then(|| domain.to_owned()));
-        let of_host = names
+        if !is_listed {
+            search.push(domain.to_owned());
+        }
+        let host_domains = names
             .host_search
             .iter()
             .map(|name| name.trim_end_matches('.'));
         search.extend(
-            of_host
+            host_domains
                 .filter(|name| !name.is_empty() && *name != domain)
                 .map(str::to_owned),
         );

@@ -85,12 +85,14 @@ impl Creation {
         let Some(body) = Object::parse(json) else {
             return Ok(None);
         };
+
         // An older Engine reads the top level only while there is no `HostConfig`. It ignores unknown fields in either.
         let host_config = if engine < IGNORES_TOP_LEVEL && !body.has("HostConfig") {
             body.clone()
         } else {
             body.object("HostConfig")?
         };
+
         Ok(Some(Self {
             host_config,
             variables: body.texts("Env")?.unwrap_or_default(),
@@ -209,26 +211,32 @@ impl Creation {
         if entrypoint.is_empty() && self.body.texts("Cmd")?.unwrap_or_default().is_empty() {
             return Err(RewriteError::NoCommand);
         }
+
         entrypoint.insert(0, PROGRAM.to_owned());
         self.body.set("Entrypoint", &entrypoint);
+
         self.refuse_hidden_paths(image)?;
         mount::add(
             &mut self.host_config,
             &injection.program,
             &injection.mount_options,
         )?;
+
         let has_timeout = self.variables.iter().any(|text| text.starts_with(PATIENCE));
         if let Some(secs) = injection.wait_secs.filter(|_| !has_timeout) {
             self.variables.push(format!("{PATIENCE}{secs}"));
             self.body.set("Env", &self.variables);
         }
+
         let warning = match &injection.names {
             Some(names) if self.joins_beside => {
-                add_dns(&mut self.host_config, names, None).map(|()| None)?
+                add_dns(&mut self.host_config, names, None)?;
+                None
             }
             Some(names) => self.set_names(name, names)?,
             None => None,
         };
+
         Ok(Joined {
             body: self.into_json(),
             addresses,
@@ -268,9 +276,11 @@ impl Creation {
             self.body
                 .set("Cmd", &image.cmd.as_deref().unwrap_or_default());
         }
+
         if first.is_some_and(|first| first == PROGRAM) {
             mount::remove(&mut self.host_config)?;
         }
+
         let mut entrypoint = given
             .or_else(|| image.entrypoint.clone())
             .unwrap_or_default();
@@ -301,21 +311,25 @@ impl Creation {
             labels.set(FOLLOWS_NAME_LABEL, &given.is_empty().to_string());
             self.body.set("Labels", &labels);
         }
+
         let own_domain = given.split_once('.').map_or("", |(_, domain)| domain);
         add_dns(
             &mut self.host_config,
             names,
             (!derived.is_empty()).then_some(own_domain),
         )?;
+
         if derived.is_empty() || !given.is_empty() || self.host_config.text("UTSMode")? == "host" {
             return Ok(None);
         }
+
         let domain = names.domain.trim_end_matches('.');
         if !fits(&derived, domain) {
             return Ok(Some(format!(
                 "Container name [{derived}] too long to be used as hostname"
             )));
         }
+
         self.body.set("Hostname", &derived);
         if self.body.text("Domainname")?.is_empty() {
             if names.maps_users && self.host_config.text("UsernsMode")? != "host" {

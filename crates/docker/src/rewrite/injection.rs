@@ -49,12 +49,15 @@ pub(super) fn add_dns(
     let Some(server) = names.server else {
         return Ok(());
     };
+
     let mut servers = host_config.texts("Dns")?.unwrap_or_default();
     let server = server.to_string();
     if !servers.contains(&server) {
         servers.push(server);
     }
+
     host_config.set("Dns", &servers);
+
     if !host_config
         .texts("DnsSearch")?
         .unwrap_or_default()
@@ -62,6 +65,7 @@ pub(super) fn add_dns(
     {
         return Ok(());
     }
+
     let mut search: Vec<&str> = Vec::new();
     if own_domain.is_some() && names.host_search.is_empty() {
         // For Docker Engine, this means no search line.

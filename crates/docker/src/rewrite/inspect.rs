@@ -1,4 +1,4 @@
-//! Descriptions of containers with their address in the network instead of the one in the engine's.
+//! Rewrites descriptions of containers to show their address in Weft's network instead of Docker's.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -9,20 +9,20 @@ use super::create::Creation;
 use crate::call::{INSPECT_NETWORK, Version};
 use crate::object::{Object, WrongType};
 
-/// From this version of the API on, addresses stand with the networks only.
+/// From this API version on, addresses appear only under `Networks`.
 const WITHOUT_OWN_ADDRESS: Version = (1, 52);
 /// The driver option that marks the entry of the proxy's interface among a container's networks. Updaters copy those entries into
 /// the request for a new container, which must not also join the Docker network of that name.
 const MARK: &str = "weft.attached-by-proxy";
 
-/// Where a container is in the network.
+/// A container's address in Weft's network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Address {
     /// Hardware address.
     pub mac: String,
     /// Its first address.
     pub ip: Ipv4Addr,
-    /// The length of the prefix it shares with its subnet, bits.
+    /// The prefix length of its subnet, in bits.
     pub prefix_len: u8,
 }
 
@@ -37,7 +37,7 @@ struct Endpoint<'a> {
     driver_opts: BTreeMap<&'a str, &'a str>,
 }
 
-/// Puts the address into what the engine says of a container; `None` if it says nothing we understand.
+/// Puts the address into Docker Engine's description of a container. Returns `None` if that is not a JSON object.
 pub fn inspect(
     json: &[u8],
     address: &Address,
@@ -50,7 +50,8 @@ pub fn inspect(
     Ok(Some(container.to_json()))
 }
 
-/// The same for what the engine says of a further process; only engines of old describe the container there.
+/// Like [`inspect`], for the description of an `exec` process. Only old versions of Docker Engine include the container
+/// there.
 pub fn inspect_exec(
     json: &[u8],
     address: &Address,
@@ -76,6 +77,7 @@ fn describe(container: &mut Object, address: &Address, version: Version) -> Resu
         mac_address: &address.mac,
         driver_opts: BTreeMap::from([(MARK, "true")]),
     };
+
     if version < WITHOUT_OWN_ADDRESS {
         settings.set("MacAddress", &endpoint.mac_address);
         settings.set("IPAddress", &endpoint.ip_address);

@@ -28,6 +28,7 @@ pub(super) fn add(
             .iter()
             .map(|bind| bind.split(':').nth(1).unwrap_or(bind)),
     )?;
+
     refuse_hidden(host_config.object("Tmpfs")?.keys())?;
     for mount in host_config.objects("Mounts")? {
         refuse_hidden([mount.text("Target")?.as_str()])?;
@@ -42,6 +43,7 @@ pub fn check_shared_volumes(description: &[u8]) -> Result<(), RewriteError> {
     let Some(container) = Object::parse(description) else {
         return Ok(());
     };
+
     for mount in container.objects("Mounts")? {
         let source = mount.text("Source")?;
         let is_wait_program = mount.text("Type")? == "bind"

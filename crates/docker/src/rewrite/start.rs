@@ -11,12 +11,14 @@ pub fn start(json: &[u8], injection: &Injection) -> Result<Option<Vec<u8>>, Rewr
     let Some(mut body) = Object::parse(json).filter(|body| !body.is_empty()) else {
         return Ok(None);
     };
+
     let is_inner = body.has("HostConfig");
     let mut host_config = if is_inner {
         body.object("HostConfig")?
     } else {
         body.clone()
     };
+
     let mode = host_config.text("NetworkMode")?;
     let has_own_network = mode != "host" && !mode.starts_with("container:");
     let directory = if has_own_network {
@@ -24,11 +26,13 @@ pub fn start(json: &[u8], injection: &Injection) -> Result<Option<Vec<u8>>, Rewr
     } else {
         &injection.idle_program
     };
+
     mount::remove(&mut host_config)?;
     mount::add(&mut host_config, directory, &injection.mount_options)?;
     if let Some(names) = injection.names.as_ref().filter(|_| has_own_network) {
         add_dns(&mut host_config, names, None)?;
     }
+
     if is_inner {
         body.set("HostConfig", &host_config);
         return Ok(Some(body.to_json()));
