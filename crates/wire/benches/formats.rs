@@ -40,9 +40,9 @@ fn topology_payload(criterion: &mut Criterion) {
         b.iter(|| topology::decode(black_box(&payload)))
     });
     group.finish();
-    let one = topology::encode(&peers[..1]);
+    let single_peer = topology::encode(&peers[..1]);
     criterion.bench_function("topology of one peer/decode", |b| {
-        b.iter(|| topology::decode(black_box(&one)));
+        b.iter(|| topology::decode(black_box(&single_peer)));
     });
 }
 

@@ -1,9 +1,8 @@
-//! Addresses of hosts, written in one way.
+//! The canonical form of a host's socket address.
 
 use std::net::SocketAddr;
 
-/// The address with an IPv4-mapped IP written as IPv4. Any other stays as it is: that of a link-local one says by which
-/// interface.
+/// Converts an IPv4-mapped address to IPv4. Any other address is unchanged, so a link-local one keeps its scope id.
 pub fn canonical(address: SocketAddr) -> SocketAddr {
     match address.ip().to_canonical() {
         ip if ip == address.ip() => address,

@@ -1,4 +1,4 @@
-//! Files of bbolt, Weave Net's database: one bucket is read out of them, or they are made of one.
+//! Reads one bucket from a file of bbolt, Weave Net's database, and writes files with one bucket.
 //!
 //! Numbers are in the byte order of the host. Pages 0 and 1 are *meta* pages, of which the later transaction counts.
 //!
@@ -17,9 +17,9 @@ const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
 const HEAD_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
-/// Of a meta page's fields before its checksum.
+/// The length of a meta page's fields before its checksum.
 const META_BYTES: usize = 56;
-/// Of the files that we make.
+/// The page size of the files that Weft writes.
 const PAGE_BYTES: usize = 4096;
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
@@ -27,8 +27,18 @@ const META: u16 = 4;
 const FREE_LIST: u16 = 16;
 /// Flag of a leaf's element whose value is a bucket.
 const IS_BUCKET: u32 = 1;
-/// Pages and elements that are looked at; Weave Net has six keys.
+/// The most pages and elements that are visited. Weave Net has six keys.
 const STEPS_MAX: usize = 4096;
+
+/// The offsets of the fields in a meta page, counted from the end of the page header.
+const META_MAGIC_AT: usize = 0;
+const META_VERSION_AT: usize = 4;
+const META_PAGE_SIZE_AT: usize = 8;
+const META_ROOT_AT: usize = 16;
+const META_PAGES_AT: usize = 40;
+const META_TRANSACTION_AT: usize = 48;
+/// The smallest page size that is accepted.
+const PAGE_BYTES_MIN: usize = 512;
 
 /// Keys and their values.
 pub type Bucket<'f> = BTreeMap<&'f [u8], &'f [u8]>;
@@ -36,23 +46,23 @@ pub type Bucket<'f> = BTreeMap<&'f [u8], &'f [u8]>;
 /// Why a file is not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum BoltError {
-    /// It begins otherwise.
+    /// The magic number or the version is wrong.
     #[error("it is not a bbolt database, or is from another CPU architecture")]
     Foreign,
     /// It has fewer pages than it says.
     #[error("it is truncated")]
     Truncated,
-    /// Something in it contradicts the rest.
+    /// The file is inconsistent.
     #[error("it is damaged: {0}")]
     Damaged(&'static str),
-    /// It is whole, and of some other program.
+    /// The file is intact, but belongs to another program.
     #[error("it is the database of another program")]
     NoBucket,
 }
 
-/// The bucket of this name at the top of a file.
+/// Returns the top-level bucket of this name.
 ///
-/// A meta page that is damaged is an error although the other one may be whole: that may be of an older state.
+/// A damaged meta page is an error even if the other one is intact, because that may describe an older state.
 pub fn read<'f>(file: &'f [u8], name: &[u8]) -> Result<Bucket<'f>, BoltError> {
     let first = Meta::read(file)?;
     let second =
@@ -65,11 +75,13 @@ pub fn read<'f>(file: &'f [u8], name: &[u8]) -> Result<Bucket<'f>, BoltError> {
                 BoltError::Truncated | BoltError::Damaged(_) | BoltError::NoBucket => error,
             },
         )?;
+
     let meta = if second.transaction > first.transaction {
         second
     } else {
         first
     };
+
     let file = meta
         .pages
         .checked_mul(meta.page_bytes)
@@ -79,15 +91,17 @@ pub fn read<'f>(file: &'f [u8], name: &[u8]) -> Result<Bucket<'f>, BoltError> {
         page_bytes: meta.page_bytes,
         steps: 0,
     };
+
     let top = tree.leaves(tree.page(meta.root)?)?;
     let bucket = top
         .iter()
         .find(|(flags, key, _)| flags & IS_BUCKET != 0 && *key == name);
     let (_, _, value) = bucket.ok_or(BoltError::NoBucket)?;
-    let root = match wide(value, 0).ok_or(BoltError::Damaged("a bucket has no root"))? {
+    let root = match read_u64(value, 0).ok_or(BoltError::Damaged("a bucket has no root"))? {
         0 => value.get(HEAD_BYTES..).unwrap_or_default(),
         id => tree.page(id)?,
     };
+
     Ok(tree
         .leaves(root)?
         .into_iter()
@@ -95,7 +109,7 @@ pub fn read<'f>(file: &'f [u8], name: &[u8]) -> Result<Bucket<'f>, BoltError> {
         .collect())
 }
 
-/// A file with this one bucket, which has few keys and less than 4 GiB.
+/// Returns a file with this one bucket, which must have few keys and less than 4 GiB.
 pub fn write(name: &[u8], bucket: &Bucket<'_>) -> Vec<u8> {
     const FREE: u64 = 2;
     const ROOT: u64 = 3;
@@ -107,13 +121,14 @@ pub fn write(name: &[u8], bucket: &Bucket<'_>) -> Vec<u8> {
         leaf(KEYS, 0, bucket),
     ]
     .concat();
+
     let meta = |id: u64| {
-        let narrow = [MAGIC, VERSION, PAGE_BYTES as u32, 0]
+        let first_fields = [MAGIC, VERSION, PAGE_BYTES as u32, 0]
             .map(u32::to_ne_bytes)
             .concat();
         let pages = FREE + (rest.len() / PAGE_BYTES) as u64;
         let fields = [
-            narrow,
+            first_fields,
             [ROOT, 0, FREE, pages, id].map(u64::to_ne_bytes).concat(),
         ]
         .concat();
@@ -138,23 +153,26 @@ struct Meta {
 impl Meta {
     fn read(page: &[u8]) -> Result<Self, BoltError> {
         let fields = page.get(HEAD_BYTES..).unwrap_or_default();
-        if (narrow(fields, 0), narrow(fields, 4)) != (Some(MAGIC as usize), Some(VERSION as usize))
-        {
+        let magic = read_u32(fields, META_MAGIC_AT);
+        let version = read_u32(fields, META_VERSION_AT);
+        if magic != Some(MAGIC as usize) || version != Some(VERSION as usize) {
             return Err(BoltError::Foreign);
         }
-        let told = at(fields, META_BYTES)
+
+        let stored_checksum = at(fields, META_BYTES)
             .map(u64::from_ne_bytes)
             .ok_or(BoltError::Truncated)?;
         let meta = || {
             Some(Self {
-                page_bytes: narrow(fields, 8)
-                    .filter(|bytes| bytes.is_power_of_two() && *bytes >= 512)?,
-                root: wide(fields, 16)?,
-                pages: wide(fields, 40)?,
-                transaction: wide(fields, 48)?,
+                page_bytes: read_u32(fields, META_PAGE_SIZE_AT)
+                    .filter(|bytes| bytes.is_power_of_two() && *bytes >= PAGE_BYTES_MIN)?,
+                root: read_u64(fields, META_ROOT_AT)?,
+                pages: read_u64(fields, META_PAGES_AT)?,
+                transaction: read_u64(fields, META_TRANSACTION_AT)?,
             })
         };
-        let is_whole = told == checksum(&fields[..META_BYTES]);
+
+        let is_whole = stored_checksum == checksum(&fields[..META_BYTES]);
         meta()
             .filter(|_| is_whole)
             .ok_or(BoltError::Damaged("a meta page has a wrong checksum"))
@@ -171,14 +189,14 @@ struct Tree<'f> {
 }
 
 impl<'f> Tree<'f> {
-    /// With the further pages that it takes.
+    /// Returns a page together with its overflow pages.
     fn page(&self, id: usize) -> Result<&'f [u8], BoltError> {
         let page = || {
             let rest = self.file.get(id.checked_mul(self.page_bytes)?..)?;
-            let bytes = narrow(rest, 12)?
+            let bytes = read_u32(rest, 12)?
                 .checked_add(1)?
                 .checked_mul(self.page_bytes)?;
-            rest.get(..bytes).filter(|_| wide(rest, 0) == Some(id))
+            rest.get(..bytes).filter(|_| read_u64(rest, 0) == Some(id))
         };
         page().ok_or(BoltError::Damaged("a page is at the wrong position"))
     }
@@ -186,7 +204,8 @@ impl<'f> Tree<'f> {
     /// All elements of the leaves below a page.
     fn leaves(&mut self, root: &'f [u8]) -> Result<Vec<Element<'f>>, BoltError> {
         let outside = BoltError::Damaged("a key or a value is outside its page");
-        let (mut pages, mut found) = (vec![root], Vec::new());
+        let mut pages = vec![root];
+        let mut found = Vec::new();
         while let Some(page) = pages.pop() {
             let [kind, count] = [8, 10].map(|offset| at(page, offset).map(u16::from_ne_bytes));
             let count = usize::from(count.ok_or(outside)?);
@@ -196,11 +215,12 @@ impl<'f> Tree<'f> {
                     "its pages form a cycle, or hold too many keys",
                 ));
             }
+
             for element in (0..count).map(|place| page.get(HEAD_BYTES + place * ELEMENT_BYTES..)) {
                 let element = element.ok_or(outside)?;
                 match kind {
-                    Some(BRANCH) => pages.push(self.page(wide(element, 8).ok_or(outside)?)?),
-                    Some(LEAF) => found.push(of_leaf(element).ok_or(outside)?),
+                    Some(BRANCH) => pages.push(self.page(read_u64(element, 8).ok_or(outside)?)?),
+                    Some(LEAF) => found.push(leaf_element(element).ok_or(outside)?),
                     Some(_) | None => {
                         return Err(BoltError::Damaged("a page is of the wrong kind"));
                     }
@@ -211,19 +231,20 @@ impl<'f> Tree<'f> {
     }
 }
 
-fn of_leaf(element: &[u8]) -> Option<Element<'_>> {
+fn leaf_element(element: &[u8]) -> Option<Element<'_>> {
     let (key, rest) = element
-        .get(narrow(element, 4)?..)?
-        .split_at_checked(narrow(element, 8)?)?;
+        .get(read_u32(element, 4)?..)?
+        .split_at_checked(read_u32(element, 8)?)?;
     Some((
         at(element, 0).map(u32::from_ne_bytes)?,
         key,
-        rest.get(..narrow(element, 12)?)?,
+        rest.get(..read_u32(element, 12)?)?,
     ))
 }
 
 fn leaf(id: u64, flags: u32, bucket: &Bucket<'_>) -> Vec<u8> {
-    let (mut elements, mut bytes) = (Vec::new(), Vec::new());
+    let mut elements = Vec::new();
+    let mut bytes = Vec::new();
     for (place, (key, value)) in bucket.iter().enumerate() {
         let offset = (bucket.len() - place) * ELEMENT_BYTES + bytes.len();
         let numbers = [offset, key.len(), value.len()]
@@ -266,10 +287,10 @@ fn at<const N: usize>(bytes: &[u8], offset: usize) -> Option<[u8; N]> {
     bytes.get(offset..)?.first_chunk().copied()
 }
 
-fn narrow(bytes: &[u8], offset: usize) -> Option<usize> {
+fn read_u32(bytes: &[u8], offset: usize) -> Option<usize> {
     u32::from_ne_bytes(at(bytes, offset)?).try_into().ok()
 }
 
-fn wide(bytes: &[u8], offset: usize) -> Option<usize> {
+fn read_u64(bytes: &[u8], offset: usize) -> Option<usize> {
     u64::from_ne_bytes(at(bytes, offset)?).try_into().ok()
 }

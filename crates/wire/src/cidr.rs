@@ -1,6 +1,6 @@
 //! Addresses with a prefix, as the kernel and people write them.
 //!
-//! Pure values. Parsing happens at the edges, so that everybody else holds valid ones.
+//! Text is parsed where it enters the program, so all other code holds valid values.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -17,10 +17,10 @@ pub struct Cidr<A = IpAddr> {
     prefix_len: u8,
 }
 
-/// One of IPv4, where there is no other: in address allocation.
+/// An IPv4-only [`Cidr`], as address allocation uses it.
 pub type Ipv4Cidr = Cidr<Ipv4Addr>;
 
-/// Why a text is no address with a prefix; the messages are those users of Weave Net know.
+/// Why a text is not an address with a prefix length. The messages are Weave Net's.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ParseCidrError {
     /// Not an address, a slash and a length; holds the beginning of the text.
@@ -62,7 +62,7 @@ impl Cidr {
         prefix_len: 4,
     };
 
-    /// The same if it is one of IPv4.
+    /// Returns this as an [`Ipv4Cidr`], if it is IPv4.
     pub const fn ipv4(self) -> Option<Ipv4Cidr> {
         match self.address {
             IpAddr::V4(address) => Some(Cidr {
@@ -83,7 +83,7 @@ impl Cidr {
         matches!(self.address, IpAddr::V6(address) if address.is_unicast_link_local())
     }
 
-    /// The IPv4 prefix that an IPv4-mapped one of at least 96 bits means; any other as it is.
+    /// Converts an IPv4-mapped prefix of at least 96 bits to IPv4. Any other is unchanged.
     pub fn to_canonical(self) -> Self {
         let address = self.address.to_canonical();
         match self.prefix_len.checked_sub(MAPPED_BITS) {

@@ -1,5 +1,5 @@
-//! What the payloads have in common that only Wefts send each other: integers of as many bytes as they
-//! need, short texts, and a reader that believes no length.
+//! The building blocks of the payloads that only Weft peers exchange: varints, short strings, and a reader that checks
+//! every length.
 //!
 //! A varint is base 128, least significant group first.
 
@@ -11,7 +11,7 @@ pub enum CompactError {
     /// It ends in the middle.
     #[error("the message is truncated")]
     TooShort,
-    /// Its kind is none of ours.
+    /// Its kind is unknown.
     #[error("the message is of unknown kind {0}")]
     UnknownKind(u8),
     /// A number has more bits than it may.
@@ -56,7 +56,7 @@ impl<'a> Reader<'a> {
         self.0.is_empty()
     }
 
-    /// What was read, if that was all.
+    /// Returns `read` if the whole payload was consumed, and an error otherwise.
     pub(crate) fn finish<T>(self, read: T) -> Result<T, CompactError> {
         if self.is_empty() {
             Ok(read)
@@ -108,8 +108,8 @@ impl<'a> Reader<'a> {
         Ok(text.to_owned())
     }
 
-    /// A count, and so many of something that takes at least `least_bytes` each: a count beyond that is
-    /// a lie, and nothing is reserved for it.
+    /// Reads a count, and then that many items of at least `least_bytes` each. A count that the remaining bytes cannot
+    /// hold is rejected before anything is allocated.
     pub(crate) fn many<T>(
         &mut self,
         least_bytes: usize,

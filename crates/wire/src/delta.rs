@@ -1,5 +1,5 @@
-//! Payload of the `weft-topology` gossip channel, which only peers with the capability `delta` in
-//! their `Weft` feature use among themselves: what the `topology` channel says, said shortly.
+//! The payload of the `weft-topology` gossip channel: a compact form of the `topology` channel. Only peers with the
+//! capability `delta` in their `Weft` feature use it.
 //!
 //! ```text
 //! 0 digest    u64 hash
@@ -37,7 +37,7 @@ const ESTABLISHED: u8 = 2;
 const IS_V4: u8 = 4;
 const IS_V6: u8 = 8;
 
-/// Fewest bytes a connection, an entry of `have` or a removed name takes: bounds what is reserved.
+/// The minimum size of a connection, an entry of `have` or a removed name. It bounds allocations.
 const NAME_BYTES: usize = 6;
 
 /// A message of the topology channel between Weft peers.
@@ -100,12 +100,12 @@ pub enum EntryContent {
     Change {
         /// The earlier version.
         base: u64,
-        /// Hash over all connections of the present version: whoever gets another result has a
-        /// base that somebody forged.
+        /// A hash over all connections of the present version. A receiver that computes another value has a forged
+        /// base.
         check: u32,
-        /// New or different.
+        /// The connections that are new or changed.
         connections: Vec<ConnectionSummary>,
-        /// Gone.
+        /// The peers whose connections were removed.
         removed: Vec<PeerName>,
     },
 }
@@ -147,7 +147,7 @@ impl TopologyMessage {
     /// When it is malformed.
     pub fn decode(payload: &[u8]) -> Result<Self, CompactError> {
         let mut reader = Reader::new(payload);
-        let news = match reader.byte()? {
+        let message = match reader.byte()? {
             DIGEST => Self::Digest(u64::from_be_bytes(reader.array()?)),
             NARROWING => Self::Narrowing(Narrowing::decode(&mut reader)?),
             kind @ (HAVE | SCOPED_HAVE) => {
@@ -169,7 +169,7 @@ impl TopologyMessage {
             }
             kind => return Err(CompactError::UnknownKind(kind)),
         };
-        reader.finish(news)
+        reader.finish(message)
     }
 }
 
@@ -186,6 +186,7 @@ impl EntryNews {
         if let Some(id) = self.short_id {
             out.extend(id.to_be_bytes());
         }
+
         match &self.content {
             EntryContent::Whole {
                 nickname,
@@ -216,6 +217,7 @@ impl EntryNews {
             0 => None,
             _ => Some(u16::from_be_bytes(reader.array()?)),
         };
+
         let content = if flags & IS_CHANGE == 0 {
             EntryContent::Whole {
                 nickname: reader.text()?,
@@ -229,6 +231,7 @@ impl EntryNews {
                 removed: reader.many(NAME_BYTES, Reader::name)?,
             }
         };
+
         Ok(Self {
             name,
             uid,
@@ -252,7 +255,7 @@ fn put_connections(out: &mut Vec<u8>, connections: &[ConnectionSummary]) {
         out.extend(connection.remote.to_bytes());
         let flags = flag(connection.outbound, OUTBOUND) | flag(connection.established, ESTABLISHED);
         let text = &connection.remote_address;
-        // Only an address that gives the same text again may travel as an address.
+        // An address is sent in binary form only if it formats back to the same text.
         match text
             .parse()
             .ok()

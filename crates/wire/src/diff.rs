@@ -29,13 +29,16 @@ pub enum DiffError {
 pub fn encode(base: &[u8], message: &[u8]) -> Vec<u8> {
     let mut out = checksum(message).to_be_bytes().to_vec();
     let mut blocks = None;
-    let (mut written, mut at, mut expected) = (0, 0, 0);
+    let mut written = 0;
+    let mut at = 0;
+    let mut expected = 0;
     while let Some(block) = message[at..].first_chunk::<BLOCK>() {
         // Most changes replace a few bytes, which needs no index.
         let near = (expected..expected + 2 * BLOCK).find(|from| {
             base.get(*from..)
                 .is_some_and(|rest| rest.starts_with(block))
         });
+
         let far = || {
             let index = || {
                 HashMap::<_, _>::from_iter(
@@ -45,10 +48,12 @@ pub fn encode(base: &[u8], message: &[u8]) -> Vec<u8> {
             (at - written >= 2 * BLOCK)
                 .then(|| blocks.get_or_insert_with(index).get(block).copied())?
         };
+
         let Some(from) = near.or_else(far) else {
             at += 1;
             continue;
         };
+
         let is_equal = |(old, new): &(&u8, &u8)| old == new;
         let before = base[..from]
             .iter()
@@ -61,6 +66,7 @@ pub fn encode(base: &[u8], message: &[u8]) -> Vec<u8> {
             .zip(&message[at..])
             .take_while(is_equal)
             .count();
+
         put_step(
             &mut out,
             &message[written..at - before],
@@ -68,7 +74,8 @@ pub fn encode(base: &[u8], message: &[u8]) -> Vec<u8> {
             before + after,
         );
         at += after;
-        (written, expected) = (at, from + after);
+        written = at;
+        expected = from + after;
     }
     put_step(&mut out, &message[written..], 0, 0);
     out
@@ -92,22 +99,26 @@ pub fn apply(base: &[u8], difference: &[u8]) -> Result<Vec<u8>, DiffError> {
         size.filter(|size| *size <= MESSAGE_BYTES_MAX)
             .ok_or(CompactError::TooLarge)
     };
+
     let mut reader = Reader::new(difference);
     let expected = u64::from_be_bytes(reader.array()?);
     let mut message = Vec::with_capacity(base.len());
     while !reader.is_empty() {
         let length = size(&mut reader)?;
         let literal = reader.bytes(length)?;
-        let (from, length) = (size(&mut reader)?, size(&mut reader)?);
+        let from = size(&mut reader)?;
+        let length = size(&mut reader)?;
         if message.len() + literal.len() + length > MESSAGE_BYTES_MAX {
             return Err(CompactError::TooLarge.into());
         }
         message.extend(literal);
         message.extend(base.get(from..from + length).ok_or(DiffError::OtherBase)?);
     }
-    (checksum(&message) == expected)
-        .then_some(message)
-        .ok_or(DiffError::OtherBase)
+
+    if checksum(&message) != expected {
+        return Err(DiffError::OtherBase);
+    }
+    Ok(message)
 }
 
 fn checksum(bytes: &[u8]) -> u64 {

@@ -13,6 +13,10 @@ use crate::{CompactError, PeerName};
 
 const BUCKETS: usize = 128;
 
+/// The first byte of an encoded [`Narrowing`].
+const KIND_BUCKETS: u8 = 0;
+const KIND_DIFFERING: u8 = 1;
+
 /// A row of a table: the peer, and a hash of what is known about it.
 pub type Row = (PeerName, u64);
 
@@ -119,11 +123,11 @@ impl Narrowing {
     pub(crate) fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Self::Buckets(sums) => {
-                out.push(0);
+                out.push(KIND_BUCKETS);
                 out.extend(sums.iter().flat_map(|sum| sum.to_be_bytes()));
             }
             Self::Differing(scope) => {
-                out.push(1);
+                out.push(KIND_DIFFERING);
                 out.extend(scope.0.to_be_bytes());
             }
         }
@@ -131,13 +135,13 @@ impl Narrowing {
 
     pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Self, CompactError> {
         match reader.byte()? {
-            0 => {
+            KIND_BUCKETS => {
                 let sums = reader.bytes(4 * BUCKETS)?.as_chunks().0;
                 Ok(Self::Buckets(Box::new(std::array::from_fn(|at| {
                     u32::from_be_bytes(sums[at])
                 }))))
             }
-            1 => Scope::read(reader, true).map(Self::Differing),
+            KIND_DIFFERING => Scope::read(reader, true).map(Self::Differing),
             kind => Err(CompactError::UnknownKind(kind)),
         }
     }

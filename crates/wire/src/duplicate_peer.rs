@@ -1,5 +1,5 @@
-//! What is known of another machine with our peer name. It never travels; it lives here because the
-//! mesh finds out, address allocation refuses by it, and the shell shows it.
+//! What is known about another machine with our peer name. It is never sent. It is defined here because the mesh
+//! detects it, address allocation refuses requests because of it, and the daemon shows it.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -47,8 +47,9 @@ impl DuplicatePeer {
 
 impl fmt::Display for DuplicatePeer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (name, whom) = (self.name, self.whom());
-        write!(f, "another machine has our peer name {name}: {whom}")
+        let name = self.name;
+        let machine = self.whom();
+        write!(f, "another machine has our peer name {name}: {machine}")
     }
 }
 

@@ -129,7 +129,7 @@ impl MacAddr {
 
 impl fmt::Display for MacAddr {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // By a table: stored rows are full of names.
+        // A lookup table is used for speed, because stored rows contain many names.
         let digit = |half: u8| b"0123456789abcdef"[usize::from(half)];
         let text = self
             .0

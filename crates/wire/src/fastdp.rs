@@ -2,22 +2,23 @@
 //!
 //! ```text
 //! heartbeat  zero (14) | connection UID (8) | length of the frame (2) | zero …
-//! farewell   zero (14) | connection UID (8) | zero (42)                 between Wefts
-//! wrapped    zero (12) | 08 00 | IPv4 | UDP | heartbeat or probe        between Wefts
+//! farewell   zero (14) | connection UID (8) | zero (42)                 between Weft peers
+//! wrapped    zero (12) | 08 00 | IPv4 | UDP | heartbeat or probe        between Weft peers
 //! ```
 //!
-//! A heartbeat is as long as a frame gets, so that one arrives only where all do. A wrapped one also has a checksum
-//! that is left to the network card, as those of containers are: some cards get them wrong inside VXLAN.
+//! A heartbeat has the maximum frame size, so it arrives only if frames of every size do. A wrapped heartbeat also
+//! leaves its checksum to the network card, as containers' packets do, because some cards get checksums wrong inside
+//! VXLAN.
 
 use crate::ethernet::{ETHERNET_HEADER_BYTES, checksum, fold, sum};
 use crate::sleeve::{UNDERLAY_IPV4_BYTES, UNDERLAY_IPV6_BYTES};
 
 /// Bytes of the VXLAN header.
 const VXLAN_BYTES: usize = 8;
-/// Bytes of a heartbeat that mean something.
+/// The length of a heartbeat without its padding.
 const HEARTBEAT_HEAD_BYTES: usize = ETHERNET_HEADER_BYTES + 8 + 2;
 
-/// No heartbeat of this length says that it has none.
+/// The end of a farewell. Its length field is zero, which tells it from a heartbeat of the same size.
 const FAREWELL_TAIL: [u8; 42] = [0; 42];
 
 /// Bytes from overlay IP packet to underlay IP packet.
@@ -32,7 +33,8 @@ pub const fn overhead_bytes(ipv6_underlay: bool) -> usize {
 
 const _: () = assert!(overhead_bytes(false) == 50 && overhead_bytes(true) == 70);
 
-/// Bytes that ESP adds where the overlay IP packet has so many: header, IV, trailer, ICV, and padding to whole words.
+/// Returns the bytes that ESP adds to an overlay IP packet of `mtu_bytes`: header, IV, trailer, ICV, and padding to
+/// whole words.
 pub const fn esp_overhead_bytes(mtu_bytes: usize) -> usize {
     8 + 8 + 2 + 16 + mtu_bytes.wrapping_neg() % 4
 }
@@ -65,7 +67,7 @@ impl Announcement {
     }
 }
 
-/// The heartbeat of a connection, where the largest overlay IP packet has so many bytes.
+/// Returns the heartbeat of a connection whose largest overlay IP packet has `mtu_bytes`.
 pub fn heartbeat_frame(connection_uid: u64, mtu_bytes: usize) -> Vec<u8> {
     let length = (ETHERNET_HEADER_BYTES + mtu_bytes).max(HEARTBEAT_HEAD_BYTES);
     let mut frame = vec![0; length];
@@ -74,7 +76,7 @@ pub fn heartbeat_frame(connection_uid: u64, mtu_bytes: usize) -> Vec<u8> {
     frame
 }
 
-/// The connection a heartbeat names. `None`: it is none, or not as long as it was when it was sent.
+/// Returns the connection UID in a heartbeat, or `None` if the frame is not a heartbeat or its length has changed.
 pub fn parse_heartbeat(frame: &[u8]) -> Option<u64> {
     let (head, _) = frame.split_first_chunk::<HEARTBEAT_HEAD_BYTES>()?;
     let (zeros, rest) = head.split_first_chunk::<ETHERNET_HEADER_BYTES>()?;
@@ -90,7 +92,7 @@ pub const UDP_CHECKSUM_AT: u16 = 6;
 /// The length of the Ethernet, IP and UDP headers of a wrapped frame.
 pub const WRAPPER_BYTES: usize = WRAPPED_UDP_AT as usize + 8;
 
-/// A heartbeat for a Weft, as long as [`heartbeat_frame`].
+/// Returns a heartbeat for a Weft peer, of the same length as [`heartbeat_frame`].
 pub fn wrapped_heartbeat_frame(connection_uid: u64, mtu_bytes: usize) -> Vec<u8> {
     wrap(&heartbeat_frame(
         connection_uid,
@@ -122,14 +124,16 @@ fn wrapper(payload_bytes: usize) -> [u8; WRAPPER_BYTES] {
     head[22..24].copy_from_slice(&[1, UDP]);
     head[26..38].copy_from_slice(&[192, 0, 2, 1, 192, 0, 2, 2, 0, 9, 0, 9]);
     head[38..40].copy_from_slice(&udp_bytes);
-    let of_ip = checksum(&head[14..34]);
-    head[24..26].copy_from_slice(&of_ip.to_be_bytes());
+
+    let ip_checksum = checksum(&head[14..34]);
+    head[24..26].copy_from_slice(&ip_checksum.to_be_bytes());
+
     let partial = !fold(sum(&head[26..34]) + u64::from(UDP) + sum(&udp_bytes));
     head[40..].copy_from_slice(&partial.to_be_bytes());
     head
 }
 
-/// What a Weft says when its kernel stops forwarding for good.
+/// Returns the frame that a Weft peer sends when its kernel stops forwarding permanently.
 pub fn farewell_frame(connection_uid: u64) -> Vec<u8> {
     [
         &[0; ETHERNET_HEADER_BYTES][..],
@@ -147,7 +151,7 @@ pub fn parse_farewell(frame: &[u8]) -> Option<u64> {
     uid.try_into().ok().map(u64::from_be_bytes)
 }
 
-/// The field has 16 bits, whatever the length.
+/// Truncates a length to the 16 bits of its field.
 const fn truncated(length: usize) -> u16 {
     (length & 0xffff) as u16
 }

@@ -1,6 +1,7 @@
-//! Records that a daemon leaves to the one that takes its place (docs/internals/upgrade.md). They never travel, and hold keys.
+//! The records that a daemon hands over to its replacement (docs/internals/upgrade.md). They contain keys, and never
+//! leave the host.
 //!
-//! A record is its fields, one behind the other and without names: whoever writes one also reads it, and says what is in it.
+//! A record is a sequence of unnamed fields. The code that writes a record also reads it, and defines its layout.
 //!
 //! ```text
 //! number   varint           bytes, text, part   length, then they
@@ -65,7 +66,7 @@ impl Writer {
         self
     }
 
-    /// The bytes, with room for so many more.
+    /// Returns the buffer, with capacity for `more` further bytes.
     fn room(&mut self, more: usize) -> &mut Vec<u8> {
         let needed = self.0.len() + more;
         if needed > self.0.capacity() {
@@ -266,7 +267,7 @@ impl<F: Field> Field for Vec<F> {
     }
 
     fn read(from: &mut Reader<'_>) -> Option<Self> {
-        // Nothing is reserved for a count that may be a lie.
+        // Do not preallocate, because the count may be wrong.
         let mut all = Self::new();
         for _ in 0..from.take::<usize>()? {
             all.push(from.take()?);

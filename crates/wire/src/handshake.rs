@@ -251,27 +251,34 @@ impl Features {
         let mut found = BTreeMap::new();
         let mut text_bytes = 0;
         for (key, value) in map.as_map("features")? {
-            let (key, value) = (key.as_str("features")?, value.as_str("features")?);
+            let key = key.as_str("features")?;
+            let value = value.as_str("features")?;
             text_bytes += key.len() + value.len();
             found.insert(key, value);
         }
+
         if text_bytes > FEATURES_BYTES_MAX {
             return Err(HandshakeError::TooLarge(text_bytes));
         }
+
         let required = |field| {
             found
                 .get(field)
                 .copied()
                 .ok_or(HandshakeError::MissingField(field))
         };
+
         let flavour = required("PeerNameFlavour")?;
-        let (name, nickname) = (required("Name")?, required("NickName")?);
-        let (uid, conn_id) = (required("UID")?, required("ConnID")?);
+        let name = required("Name")?;
+        let nickname = required("NickName")?;
+        let uid = required("UID")?;
+        let conn_id = required("ConnID")?;
         if flavour != FLAVOUR {
             return Err(HandshakeError::FlavourMismatch(printable(&clipped(
                 flavour,
             ))));
         }
+
         let mut features = Self {
             name: name.parse()?,
             nickname: nickname.to_owned(),
@@ -283,11 +290,13 @@ impl Features {
             public_key: None,
             weft: None,
         };
+
         let optional = |field| found.get(field).copied();
         if version == 1 {
             features.public_key = optional("PublicKey").map(parse_public_key).transpose()?;
             return Ok(features);
         }
+
         features.short_id = optional("ShortID").map(parse_short_id).transpose()?;
         features.trusted = optional("Trusted")
             .map(parse_bool)
@@ -318,11 +327,13 @@ impl WeftFeature {
         if text.len() > WEFT_FEATURE_BYTES_MAX {
             return None;
         }
+
         let mut words = text.split_ascii_whitespace();
         let version = parse_number(words.next()?, u32::BITS).ok()?;
         let version = u32::try_from(version)
             .ok()
             .filter(|&version| version != 0)?;
+
         let mut capabilities: Vec<_> = words.map(str::to_owned).collect();
         capabilities.sort_unstable();
         capabilities.dedup();

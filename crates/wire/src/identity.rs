@@ -13,6 +13,13 @@ pub const CHANNEL: &str = "weft-identity";
 /// How the capability word with an [`Age`] begins.
 const AGE_PREFIX: &str = "age:";
 
+/// The byte that gives the type of a message.
+mod kind {
+    pub(super) const CHECK: u8 = 0;
+    pub(super) const VERDICT: u8 = 1;
+    pub(super) const TAKEN: u8 = 2;
+}
+
 /// How far a daemon has come in joining a network.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Standing {
@@ -116,7 +123,7 @@ impl Message {
         let mut out = vec![self.hops_left];
         match &self.content {
             Content::Check(claimant, age) => {
-                out.push(0);
+                out.push(kind::CHECK);
                 claimant.write(&mut out);
                 if let Some(age) = age {
                     out.push(age.standing as u8);
@@ -128,13 +135,13 @@ impl Message {
                 uid,
                 is_taken,
             } => {
-                out.push(1);
+                out.push(kind::VERDICT);
                 out.extend(name.to_bytes());
                 out.extend(uid.to_be_bytes());
                 out.push(u8::from(*is_taken));
             }
             Content::Taken(claimant) => {
-                out.push(2);
+                out.push(kind::TAKEN);
                 claimant.write(&mut out);
             }
         }
@@ -150,13 +157,13 @@ impl Message {
         let mut from = Reader::new(payload);
         let hops_left = from.byte()?;
         let content = match from.byte()? {
-            0 => Content::Check(Claimant::read(&mut from)?, read_age(&mut from)?),
-            1 => Content::Verdict {
+            kind::CHECK => Content::Check(Claimant::read(&mut from)?, read_age(&mut from)?),
+            kind::VERDICT => Content::Verdict {
                 name: from.name()?,
                 uid: u64::from_be_bytes(from.array()?),
                 is_taken: from.byte()? != 0,
             },
-            2 => Content::Taken(Claimant::read(&mut from)?),
+            kind::TAKEN => Content::Taken(Claimant::read(&mut from)?),
             kind => return Err(CompactError::UnknownKind(kind)),
         };
         from.finish(Self { hops_left, content })
@@ -214,7 +221,8 @@ mod tests {
             })
         };
         prop_oneof![
-            (claimant(), prop::option::of(age())).prop_map(|(it, age)| Content::Check(it, age)),
+            (claimant(), prop::option::of(age()))
+                .prop_map(|(claimant, age)| Content::Check(claimant, age)),
             any::<([u8; 6], u64, bool)>().prop_map(|(name, uid, is_taken)| Content::Verdict {
                 name: PeerName::from_bytes(name),
                 uid,

@@ -1,7 +1,7 @@
-//! What address allocation says and what Weave Net stored of it (docs/protocol/ipam.md 9, docs/protocol/gob.md 6.3,
-//! 6.4 and 6.6).
+//! The messages of address allocation, and the state that Weave Net stored (docs/protocol/ipam.md 9,
+//! docs/protocol/gob.md 6.3, 6.4 and 6.6).
 //!
-//! Nothing is checked here but the format: whether a ring makes sense is for its reader to say.
+//! Only the format is checked here. The caller validates the ring.
 
 use std::collections::BTreeMap;
 
@@ -39,12 +39,13 @@ pub struct GossipState {
     /// the state, where a Weave Net peer does not read: bytes, four for each, big-endian. At most [`USED_MAX`] are
     /// read.
     pub used: Vec<u32>,
-    /// Cuts that the ring shows like any other. Only Wefts say them, as a third value: bytes, 21 for each. At most
+    /// Cuts that the ring shows like any other. Only Weft peers say them, as a third value: bytes, 21 for each. At most
     /// [`CUTS_MAX`] are read.
     pub cuts: Vec<Cut>,
 }
 
-/// A part that was given away out of a range whose present owner did not know of that when the range became its own.
+/// A part that was donated out of a range, and that the range's present owner did not know about when it acquired the
+/// range.
 ///
 /// On the wire, big-endian: token (4 bytes), size (4), owner (8), generation (4), and 1 if it is heard, else 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -231,11 +232,17 @@ pub fn encode_state(state: &GossipState) -> Vec<u8> {
             record.record(3, |record| put_ring(record, ring));
         }
     });
+
     let mut payload = encoder.finish();
     if !state.used.is_empty() || !state.cuts.is_empty() {
-        let used: Vec<u8> = state.used.iter().flat_map(|a| a.to_be_bytes()).collect();
+        let used: Vec<u8> = state
+            .used
+            .iter()
+            .flat_map(|address| address.to_be_bytes())
+            .collect();
         gob::put_bytes_message(&mut payload, &used);
     }
+
     if !state.cuts.is_empty() {
         let cuts: Vec<u8> = state.cuts.iter().flat_map(Cut::encode).collect();
         gob::put_bytes_message(&mut payload, &cuts);
@@ -249,6 +256,7 @@ pub fn decode_state(payload: &[u8]) -> Result<GossipState, GobError> {
     let mut stream = Stream::expecting(&DEFINITIONS, payload);
     let value = stream.require_value("gossip state")?;
     let record = value.as_record("gossip state")?;
+
     let mut state = GossipState {
         now: record.int("Now")?,
         ..GossipState::default()
@@ -259,6 +267,7 @@ pub fn decode_state(payload: &[u8]) -> Result<GossipState, GobError> {
             .nicknames
             .insert(take_name(peer, "Nicknames")?, nickname);
     }
+
     if let Some(nodes) = record.map("Paxos")? {
         let claims = bounded(nodes, NODES_MAX)?.iter().map(|(node, claims)| {
             let node = take_node(Some(node.as_record("Paxos")?))?;
@@ -266,11 +275,14 @@ pub fn decode_state(payload: &[u8]) -> Result<GossipState, GobError> {
         });
         state.paxos = Some(claims.collect::<Result<_, GobError>>()?);
     }
+
     state.ring = record.record("Ring")?.map(take_ring).transpose()?;
-    // Whatever else follows is passed over, as a Weave Net peer does.
+
+    // Anything else that follows is ignored, as a Weave Net peer ignores it.
     let used = stream.require_bytes("used").unwrap_or_default();
     let used = used.as_chunks().0.iter().take(USED_MAX);
     state.used = used.copied().map(u32::from_be_bytes).collect();
+
     let cuts = stream.require_bytes("cuts").unwrap_or_default();
     let cuts = cuts.as_chunks().0.iter().take(CUTS_MAX);
     state.cuts = cuts.filter_map(Cut::decode).collect();
@@ -343,23 +355,23 @@ fn put_names(record: &mut RecordEncoder<'_>, number: u64, names: &[PeerName]) {
     });
 }
 
-/// A name, which must have no more than 48 bits: cut off, it would be that of another peer.
-fn take_name(value: &Value<'_>, what: &'static str) -> Result<PeerName, GobError> {
-    name_of(value.as_uint(what)?, what)
+/// Reads a peer name. One with more than 48 bits is rejected, because truncating it would give another peer's name.
+fn take_name(value: &Value<'_>, field: &'static str) -> Result<PeerName, GobError> {
+    name_of(value.as_uint(field)?, field)
 }
 
-fn name_of(value: u64, what: &'static str) -> Result<PeerName, GobError> {
+fn name_of(value: u64, field: &'static str) -> Result<PeerName, GobError> {
     let name = PeerName::from_u64(value);
     if name.to_u64() == value {
         Ok(name)
     } else {
-        Err(GobError::OutOfRange(what))
+        Err(GobError::OutOfRange(field))
     }
 }
 
-fn take_names(record: &Record<'_>, what: &'static str) -> Result<Vec<PeerName>, GobError> {
-    let names = bounded(record.list(what)?, SEEDS_MAX)?;
-    names.iter().map(|name| take_name(name, what)).collect()
+fn take_names(record: &Record<'_>, field: &'static str) -> Result<Vec<PeerName>, GobError> {
+    let names = bounded(record.list(field)?, SEEDS_MAX)?;
+    names.iter().map(|name| take_name(name, field)).collect()
 }
 
 fn take_node(record: Option<&Record<'_>>) -> Result<NodeId, GobError> {
@@ -406,6 +418,7 @@ fn take_ring(record: &Record<'_>) -> Result<Ring, GobError> {
             free: entry.uint32("Free")?,
         })
     });
+
     Ok(Ring {
         start: record.uint32("Start")?,
         end: record.uint32("End")?,

@@ -103,7 +103,7 @@ pub fn embedded_ipv4(address: IpAddr) -> Ipv4Addr {
 
 /// Returns the IPv6 address that is derived from an address, or without a prefix, the address itself.
 pub fn in_family(address: Ipv4Addr, prefix: Option<Ipv6Prefix>) -> IpAddr {
-    prefix.map_or_else(|| address.into(), |it| it.address(address).into())
+    prefix.map_or_else(|| address.into(), |prefix| prefix.address(address).into())
 }
 
 impl Cidr {
@@ -125,6 +125,7 @@ impl FromStr for Ipv6Prefix {
         let Ok((cidr, IpAddr::V6(address))) = parsed else {
             return Err(ParsePrefixError::Malformed(shown()));
         };
+
         if !address.is_unique_local() && address.segments()[0] >> 13 != 1 {
             Err(ParsePrefixError::Reserved(shown()))
         } else if cidr.prefix_len() > BITS {
@@ -186,7 +187,7 @@ impl IpFamilies {
         let ipv4 = allocated.iter().filter(|_| self.has_ipv4());
         let ipv6 = allocated
             .iter()
-            .filter_map(|it| Some(self.prefix()?.cidr(*it)));
+            .filter_map(|cidr| Some(self.prefix()?.cidr(*cidr)));
         ipv4.copied().map(Cidr::from).chain(ipv6).collect()
     }
 
@@ -195,7 +196,9 @@ impl IpFamilies {
     pub fn allocations(self, addresses: &[Cidr]) -> Vec<Ipv4Cidr> {
         let ipv4 = Vec::from_iter(addresses.iter().copied().filter_map(Cidr::ipv4));
         match self.prefix().filter(|_| ipv4.is_empty()) {
-            Some(prefix) => Vec::from_iter(addresses.iter().filter_map(|it| prefix.ipv4_cidr(*it))),
+            Some(prefix) => {
+                Vec::from_iter(addresses.iter().filter_map(|cidr| prefix.ipv4_cidr(*cidr)))
+            }
             None => ipv4,
         }
     }
@@ -220,7 +223,7 @@ mod tests {
     }
 
     fn cidrs(texts: &[&str]) -> Vec<Cidr> {
-        texts.iter().map(|it| it.parse().unwrap()).collect()
+        texts.iter().map(|text| text.parse().unwrap()).collect()
     }
 
     #[test]

@@ -4,8 +4,8 @@
 //! are those of Weave Net 2.8 (control plane over TCP, gob payloads, sleeve datagrams). Every decoder
 //! treats its input as hostile: bounded, and an error instead of a panic.
 //!
-//! Values that crates which do not know each other must mean the same by are defined here as well: links,
-//! names, prefixes and ranges of addresses.
+//! This crate also defines the value types that otherwise independent crates share: link ids, peer names, prefixes and
+//! address ranges.
 
 #![forbid(unsafe_code)]
 

@@ -1,8 +1,8 @@
-//! The identity of a link, from mesh to status. It never travels; it lives here because every crate
-//! that speaks of a connection knows this one.
+//! The id of a link. It is never sent. It is defined here because every crate that deals with connections depends on
+//! this one.
 
-/// Identity of one TCP connection, and of everything that hangs on it: handshake, tunnels, counters,
-/// status. The core numbers those it dials, the shell those it accepts.
+/// Identifies one TCP connection with its handshake, tunnels, counters and status. The core numbers the links that it
+/// dials, and the I/O shell those that it accepts.
 ///
 /// Invariant: never used again within a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

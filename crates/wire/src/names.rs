@@ -1,5 +1,5 @@
-//! Payload of the `weft-names` gossip channel, which only peers with the capability `names` in their
-//! `Weft` feature use among themselves: what the `nameserver` channel says, said shortly.
+//! The payload of the `weft-names` gossip channel: a compact form of the `nameserver` channel. Only peers with the
+//! capability `names` in their `Weft` feature use it.
 //!
 //! ```text
 //! 0 digest    u8 whether it is an answer, u64 hash, clock, number of neighbours
@@ -164,7 +164,7 @@ impl NamesMessage {
     /// When it is malformed.
     pub fn decode(payload: &[u8]) -> Result<Self, CompactError> {
         let mut reader = Reader::new(payload);
-        let news = match reader.byte()? {
+        let message = match reader.byte()? {
             DIGEST => Self::Digest(Digest::decode(&mut reader)?),
             NARROWING => Self::Narrowing(Narrowing::decode(&mut reader)?),
             kind @ (SHELVES | SCOPED_SHELVES) => {
@@ -189,7 +189,7 @@ impl NamesMessage {
             }
             kind => return Err(CompactError::UnknownKind(kind)),
         };
-        reader.finish(news)
+        reader.finish(message)
     }
 }
 
@@ -265,6 +265,7 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry, last_origin: Option<PeerName>) {
     if !has_same_origin {
         out.extend(entry.origin.to_bytes());
     }
+
     out.extend(entry.address.octets());
     match container {
         Some(bytes) => {
@@ -273,6 +274,7 @@ fn put_entry(out: &mut Vec<u8>, entry: &Entry, last_origin: Option<PeerName>) {
         }
         None => put_text(out, &entry.container),
     }
+
     put_text(out, &entry.hostname);
     put_signed(out, entry.version);
     if entry.tombstone != 0 {
@@ -289,6 +291,7 @@ fn take_entry(
         Some(origin) if flags & SAME_ORIGIN != 0 => origin,
         _ => reader.name()?,
     };
+
     let address = Ipv4Addr::from_octets(reader.array()?);
     let container = if flags & HEX_CONTAINER == 0 {
         reader.text()?
@@ -296,6 +299,7 @@ fn take_entry(
         let length = usize::from(reader.byte()?);
         unpacked(reader.bytes(length)?)
     };
+
     Ok(Entry {
         container,
         origin,
@@ -309,7 +313,7 @@ fn take_entry(
     })
 }
 
-/// What a text means as a hexadecimal number, if it is one that is written back the same.
+/// Returns the bytes of a hexadecimal string, if they format back to the same string.
 fn packed(text: &str) -> Option<Vec<u8>> {
     let digit = |byte: u8| match byte {
         b'0'..=b'9' => Some(byte - b'0'),
@@ -412,8 +416,8 @@ mod tests {
     #[test]
     fn an_entry_takes_few_bytes() {
         let entries = vec![entry(0, CONTAINER), entry(0, CONTAINER)];
-        let (one, two) = (entries[..1].to_vec(), entries);
-        let sizes = [one, two].map(|entries| NamesMessage::Entries(entries).encode().len());
+        let (single, both) = (entries[..1].to_vec(), entries);
+        let sizes = [single, both].map(|entries| NamesMessage::Entries(entries).encode().len());
         assert_eq!(sizes, [63, 119]);
     }
 

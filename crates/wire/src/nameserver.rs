@@ -1,7 +1,7 @@
 //! Payload of the `nameserver` gossip channel (docs/protocol/gob.md 6.5): names of containers as Weave Net peers tell
 //! them.
 //!
-//! Nothing is checked here but the format: whether a name can be one is for its reader to say.
+//! Only the format is checked here. The caller validates the names.
 
 use std::net::Ipv4Addr;
 
@@ -41,11 +41,12 @@ pub struct Gossip {
     pub entries: Vec<Entry>,
 }
 
-/// Encodes a payload; byte for byte what a freshly started Weave Net sends. Entries are put in order, and of two of one
-/// identity the first is left out.
+/// Encodes a payload, byte for byte as a freshly started Weave Net does. Entries are sorted, and of those with the same
+/// identity only the first is kept.
 pub fn encode(timestamp: i64, mut entries: Vec<Entry>) -> Vec<u8> {
-    entries.sort_by(|one, two| one.identity().cmp(&two.identity()));
-    entries.dedup_by(|two, one| one.identity() == two.identity());
+    entries.sort_by(|left, right| left.identity().cmp(&right.identity()));
+    entries.dedup_by(|entry, previous| previous.identity() == entry.identity());
+
     let mut encoder = Encoder::new();
     encoder.definitions(&definitions::NAMESERVER_GOSSIP);
     encoder.record(definitions::nameserver::GOSSIP, |record| {
@@ -80,11 +81,12 @@ pub fn decode(payload: &[u8]) -> Result<Gossip, GobError> {
 fn take_entry(value: &Value<'_>) -> Result<Entry, GobError> {
     let record = value.as_record("Entries")?;
     let origin = record.uint("Origin")?;
-    // Cut off, it would be another peer's name.
+    // Truncating it would give another peer's name.
     let name = PeerName::from_u64(origin);
     if name.to_u64() != origin {
         return Err(GobError::OutOfRange("Origin"));
     }
+
     Ok(Entry {
         container: record.str("ContainerID")?.to_owned(),
         origin: name,

@@ -12,6 +12,16 @@ const HAS_MISMATCH: u8 = 4;
 /// The size of the shortest report.
 const REPORT_BYTES_MIN: usize = 6 + 8 + 1 + 8 + 1 + 8;
 
+/// The byte that gives the type of a message.
+mod kind {
+    pub(super) const HELLO: u8 = 0;
+    pub(super) const REQUEST: u8 = 1;
+    pub(super) const OFFER: u8 = 2;
+    pub(super) const ANSWER: u8 = 3;
+    pub(super) const CONFIRM: u8 = 4;
+    pub(super) const REPORTS: u8 = 5;
+}
+
 /// One share or tag for each pair of passphrases: the dialler's primary with the acceptor's primary and secondary, and
 /// then the dialler's secondary with each.
 pub type PerPassphrasePair = [[u8; 32]; 4];
@@ -68,22 +78,27 @@ pub struct Report {
 impl Message {
     /// Encodes it.
     pub fn encode(&self) -> Vec<u8> {
-        let offer = |it: &Offer| {
+        let offer = |half: &Offer| {
             [
-                &it.id.to_be_bytes(),
-                &it.epoch.to_be_bytes(),
-                it.shares.as_flattened(),
+                &half.id.to_be_bytes(),
+                &half.epoch.to_be_bytes(),
+                half.shares.as_flattened(),
             ]
             .concat()
         };
+
         match self {
-            Self::Hello => vec![0],
-            Self::Request => vec![1],
-            Self::Offer(own) => [&[2], &offer(own)[..]].concat(),
-            Self::Answer(own, tags) => [&[3], &offer(own)[..], tags.as_flattened()].concat(),
-            Self::Confirm(id, tags) => [&[4], &id.to_be_bytes()[..], tags.as_flattened()].concat(),
+            Self::Hello => vec![kind::HELLO],
+            Self::Request => vec![kind::REQUEST],
+            Self::Offer(own) => [&[kind::OFFER], &offer(own)[..]].concat(),
+            Self::Answer(own, tags) => {
+                [&[kind::ANSWER], &offer(own)[..], tags.as_flattened()].concat()
+            }
+            Self::Confirm(id, tags) => {
+                [&[kind::CONFIRM], &id.to_be_bytes()[..], tags.as_flattened()].concat()
+            }
             Self::Reports(reports) => {
-                let mut out = vec![5];
+                let mut out = vec![kind::REPORTS];
                 put_varint(&mut out, reports.len() as u64);
                 reports.iter().for_each(|report| report.encode(&mut out));
                 out
@@ -94,23 +109,24 @@ impl Message {
     /// Decodes one. Returns `None` for a type that a later release has added.
     pub fn decode(payload: &[u8]) -> Result<Option<Self>, CompactError> {
         let from = &mut Reader::new(payload);
-        let four = |from: &mut Reader<'_>| {
+        let per_pair = |from: &mut Reader<'_>| {
             Ok([from.array()?, from.array()?, from.array()?, from.array()?])
         };
         let offer = |from: &mut Reader<'_>| {
             Ok(Offer {
                 id: number(from)?,
                 epoch: number(from)?,
-                shares: four(from)?,
+                shares: per_pair(from)?,
             })
         };
+
         Ok(Some(match from.byte()? {
-            0 => Self::Hello,
-            1 => Self::Request,
-            2 => Self::Offer(offer(from)?),
-            3 => Self::Answer(offer(from)?, four(from)?),
-            4 => Self::Confirm(number(from)?, four(from)?),
-            5 => Self::Reports(from.many(REPORT_BYTES_MIN, Report::decode)?),
+            kind::HELLO => Self::Hello,
+            kind::REQUEST => Self::Request,
+            kind::OFFER => Self::Offer(offer(from)?),
+            kind::ANSWER => Self::Answer(offer(from)?, per_pair(from)?),
+            kind::CONFIRM => Self::Confirm(number(from)?, per_pair(from)?),
+            kind::REPORTS => Self::Reports(from.many(REPORT_BYTES_MIN, Report::decode)?),
             _ => return Ok(None),
         }))
     }
@@ -127,18 +143,19 @@ impl Report {
                 | flag(self.is_swapped, IS_SWAPPED)
                 | flag(self.has_mismatch, HAS_MISMATCH),
         );
-        out.extend(
-            [self.primary]
-                .into_iter()
-                .chain(self.secondary)
-                .flat_map(u64::to_be_bytes),
-        );
+        out.extend(self.primary.to_be_bytes());
+        if let Some(secondary) = self.secondary {
+            out.extend(secondary.to_be_bytes());
+        }
     }
 
     fn decode(from: &mut Reader<'_>) -> Result<Self, CompactError> {
-        let (name, uid, version, epoch) =
-            (from.name()?, number(from)?, from.varint()?, number(from)?);
-        let (flags, primary) = (from.byte()?, number(from)?);
+        let name = from.name()?;
+        let uid = number(from)?;
+        let version = from.varint()?;
+        let epoch = number(from)?;
+        let flags = from.byte()?;
+        let primary = number(from)?;
         Ok(Self {
             name,
             uid,

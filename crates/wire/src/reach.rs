@@ -15,6 +15,18 @@ pub const SPARSE: &str = "sparse";
 /// The most addresses that a peer announces.
 pub const ADDRESSES_MAX: usize = 8;
 
+/// The byte that gives the type of a message.
+mod kind {
+    pub(super) const OFFER: u8 = 0;
+    pub(super) const INTRODUCTION: u8 = 1;
+    pub(super) const DECLINE: u8 = 2;
+    pub(super) const DECLINED: u8 = 3;
+    pub(super) const FULL: u8 = 4;
+    pub(super) const HELLO: u8 = 5;
+    pub(super) const LINK_PREFERENCE: u8 = 6;
+    pub(super) const RELAYED: u8 = 7;
+}
+
 /// A message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Message {
@@ -123,27 +135,27 @@ impl Message {
     pub fn encode(&self) -> Vec<u8> {
         let start = |kind: u8, peer: &PeerName| [&[kind][..], &peer.to_bytes()].concat();
         match self {
-            Self::Offer(peer, offer) => offer.append_to(start(0, peer)),
+            Self::Offer(peer, offer) => offer.append_to(start(kind::OFFER, peer)),
             Self::Introduction(peer, offer, observed) => {
-                let mut out = offer.append_to(start(1, peer));
+                let mut out = offer.append_to(start(kind::INTRODUCTION, peer));
                 put_ip(&mut out, observed.theirs);
                 out.extend(observed.udp_port.to_be_bytes());
                 put_ip(&mut out, observed.yours);
                 out
             }
-            Self::Decline(peer) => start(2, peer),
-            Self::Declined(peer) => start(3, peer),
-            Self::Hello => vec![5],
-            Self::LinkPreference(wish) => vec![6, wish.to_byte()],
-            Self::Relayed(it) => {
-                let mut out = it.offer.append_to(start(7, &it.from));
-                out.extend(it.to.to_bytes());
-                put_ip(&mut out, it.seen_at.0);
-                out.extend(it.seen_at.1.to_be_bytes());
-                out.push(it.hops_left);
+            Self::Decline(peer) => start(kind::DECLINE, peer),
+            Self::Declined(peer) => start(kind::DECLINED, peer),
+            Self::Hello => vec![kind::HELLO],
+            Self::LinkPreference(preference) => vec![kind::LINK_PREFERENCE, preference.to_byte()],
+            Self::Relayed(relayed) => {
+                let mut out = relayed.offer.append_to(start(kind::RELAYED, &relayed.from));
+                out.extend(relayed.to.to_bytes());
+                put_ip(&mut out, relayed.seen_at.0);
+                out.extend(relayed.seen_at.1.to_be_bytes());
+                out.push(relayed.hops_left);
                 out
             }
-            Self::Full(limit) => [&[4][..], &limit.to_be_bytes()].concat(),
+            Self::Full(limit) => [&[kind::FULL][..], &limit.to_be_bytes()].concat(),
         }
     }
 
@@ -155,8 +167,8 @@ impl Message {
     pub fn decode(payload: &[u8]) -> Result<Self, CompactError> {
         let mut from = Reader::new(payload);
         let message = match from.byte()? {
-            0 => Self::Offer(from.name()?, Offer::read(&mut from)?),
-            1 => Self::Introduction(
+            kind::OFFER => Self::Offer(from.name()?, Offer::read(&mut from)?),
+            kind::INTRODUCTION => Self::Introduction(
                 from.name()?,
                 Offer::read(&mut from)?,
                 Observed {
@@ -165,12 +177,12 @@ impl Message {
                     yours: read_ip(&mut from)?,
                 },
             ),
-            2 => Self::Decline(from.name()?),
-            3 => Self::Declined(from.name()?),
-            4 => Self::Full(u32::from_be_bytes(from.array()?)),
-            5 => Self::Hello,
-            6 => Self::LinkPreference(LinkPreference::from_byte(from.byte()?)),
-            7 => Self::Relayed(Relayed {
+            kind::DECLINE => Self::Decline(from.name()?),
+            kind::DECLINED => Self::Declined(from.name()?),
+            kind::FULL => Self::Full(u32::from_be_bytes(from.array()?)),
+            kind::HELLO => Self::Hello,
+            kind::LINK_PREFERENCE => Self::LinkPreference(LinkPreference::from_byte(from.byte()?)),
+            kind::RELAYED => Self::Relayed(Relayed {
                 from: from.name()?,
                 offer: Offer::read(&mut from)?,
                 to: from.name()?,
@@ -202,6 +214,7 @@ impl Offer {
         if count > ADDRESSES_MAX {
             return Err(CompactError::TooLarge);
         }
+
         Ok(Self {
             is_reply: flags & 1 != 0,
             is_retry: flags & 2 != 0,

@@ -1,7 +1,7 @@
 //! Bytes of a link that wait until they are complete.
 
-/// Room kept once everything was taken; more is given back, so that one large message does not
-/// cost its memory for the life of the link.
+/// The capacity that an empty queue keeps. The rest is freed, so that one large message does not hold its memory for
+/// the life of the link.
 const IDLE_BYTES_MAX: usize = 64 * 1024;
 
 /// A queue of received bytes, which are appended at the back, and read and consumed at the front.

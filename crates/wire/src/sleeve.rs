@@ -153,6 +153,7 @@ impl<'a> Iterator for Frames<'a> {
         let Some((header, rest)) = rest.split_first_chunk::<FRAME_HEADER_BYTES>() else {
             return Some(Err(DatagramError::TrailingGarbage(rest.len())));
         };
+
         let [o0, o1, o2, o3, o4, o5, d0, d1, d2, d3, d4, d5, l0, l1] = *header;
         let length = usize::from(u16::from_be_bytes([l0, l1]));
         let Some((frame, rest)) = rest.split_at_checked(length) else {
@@ -161,6 +162,7 @@ impl<'a> Iterator for Frames<'a> {
                 got: rest.len(),
             }));
         };
+
         self.rest = rest;
         Some(Ok(Frame {
             origin: PeerName::from_bytes([o0, o1, o2, o3, o4, o5]),

@@ -48,6 +48,7 @@ pub fn encode(peers: &[PeerSummary]) -> Vec<u8> {
             record.uint(4, u64::from(peer.short_id.unwrap_or(0)));
             record.bool(5, peer.short_id.is_some());
         });
+
         if at == 0 {
             encoder.definitions(&definitions::CONNECTION_SUMMARIES);
         }

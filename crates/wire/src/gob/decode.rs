@@ -6,7 +6,7 @@ use super::primitive::Reader;
 use super::types::{TypeDef, TypeTable, is_basic};
 use super::{DEPTH_MAX, GobError, Record, Usual, VALUES_MAX, Value, id};
 
-/// Most elements of a slice that room is made for on the sender's word.
+/// The most elements that are preallocated for a slice, whatever count the sender declares.
 const ELEMENTS_AHEAD_MAX: usize = 64;
 
 /// Decoder of one complete payload.
@@ -62,23 +62,23 @@ impl<'a> Stream<'a> {
     }
 
     /// The next top-level value, which must be there.
-    pub fn require_value(&mut self, what: &'static str) -> Result<Value<'a>, GobError> {
-        self.next_value()?.ok_or(GobError::Missing(what))
+    pub fn require_value(&mut self, label: &'static str) -> Result<Value<'a>, GobError> {
+        self.next_value()?.ok_or(GobError::Missing(label))
     }
 
     /// The next top-level value, taken as a name, version or the like.
-    pub fn require_uint(&mut self, what: &'static str) -> Result<u64, GobError> {
-        self.require_value(what)?.as_uint(what)
+    pub fn require_uint(&mut self, label: &'static str) -> Result<u64, GobError> {
+        self.require_value(label)?.as_uint(label)
     }
 
     /// The next top-level value, taken as bytes.
-    pub fn require_bytes(&mut self, what: &'static str) -> Result<&'a [u8], GobError> {
-        self.require_value(what)?.as_bytes(what)
+    pub fn require_bytes(&mut self, label: &'static str) -> Result<&'a [u8], GobError> {
+        self.require_value(label)?.as_bytes(label)
     }
 
     /// The next top-level value, taken as text.
-    pub fn require_string(&mut self, what: &'static str) -> Result<String, GobError> {
-        match self.require_value(what)? {
+    pub fn require_string(&mut self, label: &'static str) -> Result<String, GobError> {
+        match self.require_value(label)? {
             Value::String(text) => Ok(text.into_owned()),
             Value::Bool(_)
             | Value::Int(_)
@@ -87,7 +87,7 @@ impl<'a> Stream<'a> {
             | Value::Bytes(_)
             | Value::List(_)
             | Value::Map(_)
-            | Value::Record(_) => Err(GobError::WrongType(what)),
+            | Value::Record(_) => Err(GobError::WrongType(label)),
         }
     }
 }
@@ -122,6 +122,7 @@ pub(super) fn open_message<'a>(
         types.to_mut().define(defined, message)?;
         return Ok(None);
     }
+
     if !types.is_complete(type_id) {
         types.to_mut().require_complete(type_id)?;
     }
@@ -212,7 +213,7 @@ impl<'t> ValueDecoder<'t> {
         }
     }
 
-    /// Refuses a count that could not be finished, before any room is made for it.
+    /// Rejects a count that would exceed the limit on values, before anything is allocated.
     fn check_room(&self, count: usize) -> Result<(), GobError> {
         if count <= self.values_left {
             Ok(())

@@ -112,7 +112,8 @@ pub const STORED_STRINGS: [u8; 13] = hex("0cff81020102ff8200010c0000");
 const fn hex<const N: usize>(text: &str) -> [u8; N] {
     let text = text.as_bytes();
     let mut bytes = [0; N];
-    let (mut digits, mut at) = (0, 0);
+    let mut digits = 0;
+    let mut at = 0;
     while at < text.len() {
         if text[at] != b' ' {
             let digit = match text[at] {

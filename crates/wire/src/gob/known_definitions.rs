@@ -32,7 +32,8 @@ impl Usual {
     }
 
     fn read(&self) -> TypeTable {
-        let (mut input, mut types) = (Reader::new(self.messages), Cow::default());
+        let mut input = Reader::new(self.messages);
+        let mut types = Cow::default();
         while !input.is_empty() {
             let message = input.message();
             let value = message.and_then(|message| open_message(message, &mut types));

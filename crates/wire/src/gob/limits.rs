@@ -1,4 +1,4 @@
-//! How much of everything we take.
+//! The decoder's limits.
 
 /// Longest message of a stream, bytes: that of the frame around it (docs/protocol/mesh.md 1).
 pub const MESSAGE_BYTES_MAX: usize = 10 * 1024 * 1024;

@@ -69,14 +69,14 @@ impl<'a> Stream<'a> {
     /// payload ends here.
     pub fn next_row<const N: usize, T>(
         &mut self,
-        what: &'static str,
+        label: &'static str,
         names: &'static [&'static str; N],
         take: impl FnOnce(&Row<'a, N>) -> Result<T, GobError>,
     ) -> Result<Option<T>, GobError> {
         let Some((type_id, mut content)) = self.next_content()? else {
             return Ok(None);
         };
-        let mut rows = Rows::new(self, type_id, what, names)?;
+        let mut rows = Rows::new(self, type_id, label, names)?;
         rows.read(&mut content)?;
         let taken = take(&rows.row)?;
         if content.is_empty() {
@@ -90,21 +90,23 @@ impl<'a> Stream<'a> {
     /// after the other through `take`.
     pub fn require_rows<const N: usize, T>(
         &mut self,
-        what: &'static str,
+        label: &'static str,
         names: &'static [&'static str; N],
         mut take: impl FnMut(&Row<'a, N>) -> Result<T, GobError>,
     ) -> Result<Vec<T>, GobError> {
-        let (type_id, mut content) = self.next_content()?.ok_or(GobError::Missing(what))?;
+        let (type_id, mut content) = self.next_content()?.ok_or(GobError::Missing(label))?;
         let Ok(TypeDef::List { element }) = self.types.get(type_id) else {
-            return Err(GobError::WrongType(what));
+            return Err(GobError::WrongType(label));
         };
-        let mut rows = Rows::new(self, *element, what, names)?;
+
+        let mut rows = Rows::new(self, *element, label, names)?;
         let count = content.count(1)?;
         let mut taken = Vec::new();
         for _ in 0..count {
             rows.read(&mut content)?;
             taken.push(take(&rows.row)?);
         }
+
         if content.is_empty() {
             Ok(taken)
         } else {
@@ -126,18 +128,20 @@ impl<'a, 't, const N: usize> Rows<'a, 't, N> {
     fn new(
         stream: &'t Stream<'a>,
         type_id: i64,
-        what: &'static str,
+        label: &'static str,
         names: &'static [&'static str; N],
     ) -> Result<Self, GobError> {
         let Ok(TypeDef::Struct(fields)) = stream.types.get(type_id) else {
-            return Err(GobError::WrongType(what));
+            return Err(GobError::WrongType(label));
         };
+
         let mut free = [true; N];
         let wanted = fields.iter().map(|field| {
             let at = names.iter().position(|name| **name == *field.name)?;
             // Of two fields with one name the first counts, as in a record.
             std::mem::take(&mut free[at]).then_some(at)
         });
+
         Ok(Self {
             fields,
             wanted: wanted.collect(),

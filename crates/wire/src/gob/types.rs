@@ -18,7 +18,7 @@ pub(crate) struct Field {
 #[derive(Clone)]
 pub(crate) enum Fields {
     Received(Arc<[Field]>),
-    /// Of a table that all threads read: they would contend for a count.
+    /// The fields of a table that all threads read. A reference count would cause contention.
     Usual(&'static [Field]),
 }
 
@@ -93,10 +93,12 @@ impl TypeTable {
         if self.types.len() >= DEFINITIONS_MAX || reader.rest().len() > DEFINITION_BYTES_MAX {
             return Err(GobError::TooManyTypes);
         }
+
         let definition = read_wire_type(&mut reader)?;
         if !reader.is_empty() {
             return Err(GobError::TrailingBytes);
         }
+
         self.types.push(Entry {
             type_id,
             definition,
@@ -108,7 +110,7 @@ impl TypeTable {
     /// The same types, to be kept until the process ends.
     pub(crate) fn for_ever(mut self) -> Self {
         for at in 0..self.types.len() {
-            // One that is not says so to whoever meets a value of it.
+            // An incomplete type causes an error later, when a value of it is decoded.
             let _ = self.require_complete(self.types[at].type_id);
             if let TypeDef::Struct(fields) = &mut self.types[at].definition {
                 *fields = Fields::Usual(fields.to_vec().leak());
@@ -128,6 +130,7 @@ impl TypeTable {
         if self.is_complete(type_id) {
             return Ok(());
         }
+
         let start = self.position(type_id)?;
         let mut seen = vec![false; self.types.len()];
         seen[start] = true;
@@ -142,6 +145,7 @@ impl TypeTable {
                 }
                 Ok(())
             };
+
             match &self.types[at].definition {
                 TypeDef::List { element } => mention(*element)?,
                 TypeDef::Map { key, element } => {
@@ -152,6 +156,7 @@ impl TypeTable {
                 TypeDef::Opaque => {}
             }
         }
+
         for (entry, seen) in self.types.iter_mut().zip(seen) {
             entry.is_complete |= seen;
         }
@@ -231,7 +236,8 @@ fn read_list(reader: &mut Reader<'_>) -> Result<TypeDef, GobError> {
 }
 
 fn read_map(reader: &mut Reader<'_>) -> Result<TypeDef, GobError> {
-    let (mut key, mut element) = (0, 0);
+    let mut key = 0;
+    let mut element = 0;
     read_fields(reader, |number, reader| {
         match number {
             0 => skip_common(reader)?,
@@ -264,7 +270,8 @@ fn read_struct(reader: &mut Reader<'_>) -> Result<TypeDef, GobError> {
 }
 
 fn read_field_type(reader: &mut Reader<'_>) -> Result<Field, GobError> {
-    let (mut name, mut type_id) = (Box::from(""), 0);
+    let mut name = Box::from("");
+    let mut type_id = 0;
     read_fields(reader, |number, reader| {
         match number {
             0 => name = String::from_utf8_lossy(reader.bytes()?).into(),

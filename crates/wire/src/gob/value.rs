@@ -112,77 +112,77 @@ impl<'a> Record<'a> {
     }
 }
 
-/// Each accessor fails with [`GobError::WrongType`] naming `what`.
+/// Each accessor fails with [`GobError::WrongType`] naming `label`.
 impl<'a> Value<'a> {
     /// The unsigned integer.
-    pub fn as_uint(&self, what: &'static str) -> Result<u64, GobError> {
+    pub fn as_uint(&self, label: &'static str) -> Result<u64, GobError> {
         if let Self::Uint(value) = self {
             Ok(*value)
         } else {
-            Err(GobError::WrongType(what))
+            Err(GobError::WrongType(label))
         }
     }
 
     /// The signed integer.
-    pub fn as_int(&self, what: &'static str) -> Result<i64, GobError> {
+    pub fn as_int(&self, label: &'static str) -> Result<i64, GobError> {
         if let Self::Int(value) = self {
             Ok(*value)
         } else {
-            Err(GobError::WrongType(what))
+            Err(GobError::WrongType(label))
         }
     }
 
     /// The boolean.
-    pub fn as_bool(&self, what: &'static str) -> Result<bool, GobError> {
+    pub fn as_bool(&self, label: &'static str) -> Result<bool, GobError> {
         if let Self::Bool(value) = self {
             Ok(*value)
         } else {
-            Err(GobError::WrongType(what))
+            Err(GobError::WrongType(label))
         }
     }
 
     /// The text.
-    pub fn as_str(&self, what: &'static str) -> Result<&str, GobError> {
+    pub fn as_str(&self, label: &'static str) -> Result<&str, GobError> {
         if let Self::String(value) = self {
             Ok(value)
         } else {
-            Err(GobError::WrongType(what))
+            Err(GobError::WrongType(label))
         }
     }
 
     /// The bytes.
-    pub fn as_bytes(&self, what: &'static str) -> Result<&'a [u8], GobError> {
+    pub fn as_bytes(&self, label: &'static str) -> Result<&'a [u8], GobError> {
         if let Self::Bytes(value) = self {
             Ok(value)
         } else {
-            Err(GobError::WrongType(what))
+            Err(GobError::WrongType(label))
         }
     }
 
     /// The elements of a slice.
-    pub fn as_list(&self, what: &'static str) -> Result<&[Self], GobError> {
+    pub fn as_list(&self, label: &'static str) -> Result<&[Self], GobError> {
         if let Self::List(value) = self {
             Ok(value)
         } else {
-            Err(GobError::WrongType(what))
+            Err(GobError::WrongType(label))
         }
     }
 
     /// The entries of a map.
-    pub fn as_map(&self, what: &'static str) -> Result<&[(Self, Self)], GobError> {
+    pub fn as_map(&self, label: &'static str) -> Result<&[(Self, Self)], GobError> {
         if let Self::Map(value) = self {
             Ok(value)
         } else {
-            Err(GobError::WrongType(what))
+            Err(GobError::WrongType(label))
         }
     }
 
     /// The struct.
-    pub fn as_record(&self, what: &'static str) -> Result<&Record<'a>, GobError> {
+    pub fn as_record(&self, label: &'static str) -> Result<&Record<'a>, GobError> {
         if let Self::Record(value) = self {
             Ok(value)
         } else {
-            Err(GobError::WrongType(what))
+            Err(GobError::WrongType(label))
         }
     }
 }

@@ -17,10 +17,10 @@ const DIRECT_PEERS: &str = "directPeers";
 /// Major and minor; another major is another format.
 const FORMAT: [u8; 2] = [1, 0];
 
-/// All of it that matters outside Kubernetes.
+/// The contents of the database that matter outside Kubernetes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Database {
-    /// Whose it is, and the ring; both once there has been one.
+    /// The peer's name and the ring, once there has been a ring.
     pub ring: Option<(PeerName, Ring)>,
     /// By identifier.
     pub owned: BTreeMap<String, Owned>,
@@ -28,16 +28,16 @@ pub struct Database {
     pub direct_peers: Vec<String>,
 }
 
-/// Why a file is not taken for one.
+/// Why a file is not accepted as Weave Net's database.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DatabaseError {
-    /// Its pages.
+    /// The bbolt file is invalid.
     #[error(transparent)]
     File(#[from] BoltError),
     /// Its bucket is not that of Weave Net 2.
     #[error("it is the database of another program, or of a version that is not known")]
     Version,
-    /// One of its values.
+    /// The value of this key is invalid.
     #[error("it is damaged: {0}: {1}")]
     Value(&'static str, GobError),
 }
@@ -55,6 +55,7 @@ impl Database {
                 .transpose()
                 .map_err(|error| DatabaseError::Value(key, error))
         }
+
         let bucket = bolt::read(file, BUCKET)?;
         if bucket
             .get(VERSION.as_bytes())
@@ -63,6 +64,7 @@ impl Database {
         {
             return Err(DatabaseError::Version);
         }
+
         // The name is written first.
         let name = value(&bucket, PEER_NAME, decode_peer_name)?;
         let nameless = DatabaseError::Value(PEER_NAME, GobError::Truncated);
@@ -83,12 +85,14 @@ impl Database {
             (DIRECT_PEERS, encode_direct_peers(&self.direct_peers)),
         ];
         if let Some((name, ring)) = &self.ring {
-            let (mut of_name, mut of_ring) = (Vec::new(), Encoder::new());
-            gob::put_uint_message(&mut of_name, name.to_u64());
-            of_ring.definitions(&definitions::STORED_RING);
-            of_ring.record(definitions::stored::RING, |record| put_ring(record, ring));
-            values.extend([(PEER_NAME, of_name), (RING, of_ring.finish())]);
+            let mut name_stream = Vec::new();
+            let mut ring_encoder = Encoder::new();
+            gob::put_uint_message(&mut name_stream, name.to_u64());
+            ring_encoder.definitions(&definitions::STORED_RING);
+            ring_encoder.record(definitions::stored::RING, |record| put_ring(record, ring));
+            values.extend([(PEER_NAME, name_stream), (RING, ring_encoder.finish())]);
         }
+
         bolt::write(
             BUCKET,
             &values
@@ -105,7 +109,7 @@ const OWNED_MAX: usize = 256 * 1024;
 /// What one identifier holds.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Owned {
-    /// Whether its death frees the addresses.
+    /// Whether the addresses are released when the owner exits.
     pub is_container: bool,
     /// Addresses with the prefix length of their subnets, at most 32.
     pub cidrs: Vec<(u32, u8)>,

@@ -50,7 +50,7 @@ fn our_payload_is_that_of_a_fresh_original() {
 /// It would end the process of a Weave Net peer.
 #[test]
 fn no_payload_holds_an_entry_twice() {
-    let one = Entry {
+    let entry = Entry {
         container: "c1".to_owned(),
         origin: PeerName::from_u64(1),
         address: [10, 32, 0, 1].into(),
@@ -61,10 +61,10 @@ fn no_payload_holds_an_entry_twice() {
     let other = Entry {
         version: 2,
         tombstone: 7,
-        ..one.clone()
+        ..entry.clone()
     };
-    let payload = encode(5, vec![one.clone(), other, one.clone()]);
-    assert_eq!(decode(&payload).unwrap().entries, [one]);
+    let payload = encode(5, vec![entry.clone(), other, entry.clone()]);
+    assert_eq!(decode(&payload).unwrap().entries, [entry]);
 }
 
 #[test]

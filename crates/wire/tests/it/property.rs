@@ -159,14 +159,14 @@ fn damaged() -> impl Strategy<Value = Vec<u8>> {
         any::<prop::sample::Index>(),
         any::<u8>(),
     );
-    parts.prop_map(|(mut bytes, edits, cut, how)| {
+    parts.prop_map(|(mut bytes, edits, cut, mutation)| {
         for (at, value) in edits {
             if !bytes.is_empty() {
                 let at = at.index(bytes.len());
                 bytes[at] = value;
             }
         }
-        match how % 4 {
+        match mutation % 4 {
             0 => bytes.truncate(cut.index(bytes.len() + 1)),
             1 => bytes.extend_from_within(cut.index(bytes.len() + 1)..),
             2 => drop(bytes.drain(..cut.index(bytes.len() + 1))),
