@@ -45,7 +45,7 @@ fn main() {
         compiler.arg(format!("-Clinker={}", linker.display()));
     }
     let flags = std::env::var("CARGO_ENCODED_RUSTFLAGS").unwrap_or_default();
-    let names_libraries = |flag: &&str| LIBRARY_FLAGS.iter().any(|it| flag.starts_with(it));
+    let names_libraries = |flag: &&str| LIBRARY_FLAGS.iter().any(|prefix| flag.starts_with(prefix));
     compiler.args(flags.split('\x1f').filter(names_libraries));
     let status = compiler
         .status()

@@ -84,7 +84,7 @@ impl Endpoint {
         self.exchange("POST", path, None, body, None, descriptor)
     }
 
-    /// `GET`s a path from whoever listens there, giving up when nothing comes for `patience`.
+    /// `GET`s a path from the server at that address. Gives up if nothing arrives for `patience`.
     pub fn probe(&self, path: &str, patience: Duration) -> Result<Response, RequestError> {
         self.exchange("GET", path, None, None, Some(patience), None)
     }
@@ -115,6 +115,7 @@ impl Endpoint {
             Self::Unix(_) => "localhost",
             Self::Tcp(address) => address.as_str(),
         };
+
         let mut head = format!("{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n");
         if let Some(accept) = accept {
             head.push_str(&format!("Accept: {accept}\r\n"));
@@ -127,11 +128,13 @@ impl Endpoint {
         } else if method != "GET" {
             head.push_str("Content-Length: 0\r\n");
         }
+
         head.push_str("\r\n");
         let sent = match (self, descriptor) {
             (Self::Unix(_), Some(descriptor)) => send_with(&*stream, head.as_bytes(), descriptor)?,
             (Self::Unix(_) | Self::Tcp(_), _) => 0,
         };
+
         stream.write_all(&head.as_bytes()[sent..])?;
         if let Some((_, bytes)) = body {
             stream.write_all(bytes.as_bytes())?;
@@ -202,6 +205,7 @@ fn read_response(mut reader: impl BufRead) -> Result<Response, RequestError> {
         let closed = "the connection was closed without a response";
         return Err(std::io::Error::new(std::io::ErrorKind::UnexpectedEof, closed).into());
     }
+
     let status = line
         .strip_prefix("HTTP/1.")
         .and_then(|rest| rest.split(' ').nth(1))
@@ -215,6 +219,7 @@ fn read_response(mut reader: impl BufRead) -> Result<Response, RequestError> {
         if head.read_line(&mut line)? == 0 {
             return Err(RequestError::Malformed("headers end early"));
         }
+
         let trimmed = line.trim_end();
         if trimmed.is_empty() {
             break;
@@ -222,6 +227,7 @@ fn read_response(mut reader: impl BufRead) -> Result<Response, RequestError> {
         let Some((name, value)) = trimmed.split_once(':') else {
             return Err(RequestError::Malformed("header line"));
         };
+
         if name.eq_ignore_ascii_case("content-length") {
             length = value.trim().parse::<u64>().ok();
         } else if name.eq_ignore_ascii_case("transfer-encoding") {
@@ -230,6 +236,7 @@ fn read_response(mut reader: impl BufRead) -> Result<Response, RequestError> {
             refusal = Some(value.trim().to_owned());
         }
     }
+
     let bytes = if chunked {
         read_chunks(&mut reader)?
     } else {
@@ -244,6 +251,7 @@ fn read_response(mut reader: impl BufRead) -> Result<Response, RequestError> {
         }
         bytes
     };
+
     let body = String::from_utf8(bytes).map_err(|_| RequestError::Malformed("body is not text"))?;
     Ok(Response {
         status,
@@ -265,6 +273,7 @@ fn read_chunks(reader: &mut impl BufRead) -> Result<Vec<u8>, RequestError> {
         if bytes.len() as u64 + size > BODY_BYTES_MAX {
             return Err(RequestError::Malformed("body too large"));
         }
+
         if reader.take(size).read_to_end(&mut bytes)? as u64 != size {
             return Err(RequestError::Malformed("chunk ends early"));
         }

@@ -26,6 +26,7 @@ fn escape_html(json: String) -> String {
     if !SPECIAL.iter().any(|c| json.contains(*c)) {
         return json;
     }
+
     let mut escaped = String::with_capacity(json.len());
     for c in json.chars() {
         if SPECIAL.contains(&c) {

@@ -54,6 +54,7 @@ impl Invitation {
         if digits.len() != 2 * SECRET_BYTES || !is_hex {
             return Err(ParseError::Secret);
         }
+
         let secret = u128::from_str_radix(digits, 16).map_err(|_| ParseError::Secret)?;
 
         let addresses = addresses.split(',').take(ADDRESSES_MAX + 1);

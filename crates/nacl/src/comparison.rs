@@ -36,12 +36,14 @@ impl Comparison {
             &[session],
             &mut *random,
         );
+
         let secret = Secret::new(&random);
         let share = secret.share(Inputs {
             password: &passphrase.0,
             channel: PROTOCOL,
             session,
         });
+
         Self {
             secret,
             session: session.to_vec(),
@@ -58,15 +60,19 @@ impl Comparison {
     pub fn finish(self, theirs: &[u8; 32], is_dialler: bool) -> Option<Tags> {
         let mut ends = [(&self.share, &b"dialler"[..]), (theirs, b"acceptor")];
         if !is_dialler {
-            (ends[0].0, ends[1].0) = (theirs, &self.share);
+            ends[0].0 = theirs;
+            ends[1].0 = &self.share;
         }
+
         let key = self.secret.key(theirs, &self.session, ends).ok()?;
         let root = Salt::new(HKDF_SHA512, PROTOCOL).extract(&*key);
+
         let [ours, theirs] = [!is_dialler, is_dialler].map(|is_of_acceptor| {
             let mut tag = [0; 32];
             expand(&root, &[ends[usize::from(is_of_acceptor)].1], &mut tag);
             tag
         });
+
         Some(Tags {
             ours,
             theirs: theirs.into(),

@@ -1,4 +1,4 @@
-//! CPace, a key exchange that a password authenticates and whose messages test no guess of it: the suite
+//! CPace, a password-authenticated key exchange whose messages allow no offline guessing. This is the suite
 //! ristretto255 with SHA-512, with an initiator and a responder (draft-irtf-cfrg-cpace-21).
 
 use curve25519_dalek::Scalar;
@@ -36,7 +36,7 @@ pub(crate) type Message<'a> = (&'a [u8; SHARE_BYTES], &'a [u8]);
 pub(crate) struct Secret(Zeroizing<Scalar>);
 
 impl Secret {
-    /// Out of fresh random bytes.
+    /// Creates a secret from fresh random bytes.
     pub(crate) fn new(random: &[u8; 32]) -> Self {
         let mut bytes = Zeroizing::new(*random);
         // The group has 252 bits.
@@ -44,7 +44,7 @@ impl Secret {
         Self(Zeroizing::new(Scalar::from_bytes_mod_order(*bytes)))
     }
 
-    /// What the other end is sent.
+    /// Returns the share to send to the other end.
     pub(crate) fn share(&self, inputs: Inputs<'_>) -> [u8; SHARE_BYTES] {
         (*generator(inputs) * *self.0).compress().to_bytes()
     }
@@ -65,7 +65,7 @@ impl Secret {
         Ok(Zeroizing::new(hash.finalize().into()))
     }
 
-    /// `scalar_mult_vfy`, and the end where that gives the identity.
+    /// The draft's `scalar_mult_vfy`. Fails if the result is the identity element.
     fn times(&self, share: &[u8; SHARE_BYTES]) -> Result<Zeroizing<[u8; 32]>, WeakKeyError> {
         let point = CompressedRistretto(*share).decompress();
         let product = Zeroizing::new(point.ok_or(WeakKeyError)? * *self.0);
@@ -82,12 +82,13 @@ fn generator(inputs: Inputs<'_>) -> Zeroizing<RistrettoPoint> {
         channel,
         session,
     } = inputs;
-    // Zeros fill the first block, so that nothing a stranger chooses is hashed together with the password.
+    // Zeros fill the first block, so that no attacker-chosen input shares a block with the password.
     let taken: usize = [DSI, password]
         .iter()
         .map(|field| length(field).count() + field.len())
         .sum();
     let zeros = &[0; BLOCK_BYTES][..BLOCK_BYTES.saturating_sub(taken + 1)];
+
     let mut hash = Sha512::new();
     add_fields(&mut hash, &[DSI, password, zeros, channel, session]);
     let digest = Zeroizing::new(<[u8; 64]>::from(hash.finalize()));
@@ -102,7 +103,7 @@ fn add_fields(hash: &mut Sha512, fields: &[&[u8]]) {
     }
 }
 
-/// In LEB128.
+/// Returns the length of a field in LEB128.
 fn length(field: &[u8]) -> impl Iterator<Item = u8> {
     let rests = std::iter::successors(Some(field.len()), |rest| {
         (*rest >= 0x80).then_some(rest >> 7)

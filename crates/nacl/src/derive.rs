@@ -1,4 +1,4 @@
-//! What key agreements have in common: HKDF's second step (RFC 5869), and messages of a share and a rest.
+//! Helpers for the key agreements: HKDF-Expand (RFC 5869), and messages that consist of a share and a second part.
 
 use ring::hkdf::{KeyType, Prk};
 
@@ -10,7 +10,7 @@ impl KeyType for Length {
     }
 }
 
-/// Fills `out`, which has some dozen bytes. The parts of `info` are joined as they are.
+/// Fills `out`, which is a few dozen bytes long. The parts of `info` are concatenated.
 pub(crate) fn expand(secret: &Prk, info: &[&[u8]], out: &mut [u8]) {
     let done = secret
         .expand(info, Length(out.len()))
@@ -18,7 +18,7 @@ pub(crate) fn expand(secret: &Prk, info: &[&[u8]], out: &mut [u8]) {
     done.expect("HKDF gives far more than that");
 }
 
-/// Panics unless both together are as long.
+/// Concatenates `head` and `rest`. Panics unless their lengths add up to `N`.
 pub(crate) fn joined<const N: usize>(head: &[u8], rest: &[u8]) -> [u8; N] {
     let mut both = [0; N];
     let (first, second) = both.split_at_mut(head.len());
@@ -27,7 +27,7 @@ pub(crate) fn joined<const N: usize>(head: &[u8], rest: &[u8]) -> [u8; N] {
     both
 }
 
-/// The share of an offer or an answer, and the rest.
+/// Splits an offer or an answer into its share and the rest.
 pub(crate) fn parted<const N: usize>(message: &[u8]) -> (&[u8; 32], &[u8; N]) {
     let parts = message.first_chunk().zip(message.last_chunk());
     parts.expect("a message consists of these")

@@ -1,4 +1,4 @@
-//! Keys of IPsec, by which the kernel seals the fast datapath towards Weave Net peers (docs/protocol/fastdp.md 4.1).
+//! The IPsec keys with which the kernel encrypts the fast datapath to Weave Net peers (docs/protocol/fastdp.md 4.1).
 
 use ring::hkdf::{HKDF_SHA256, Salt};
 use zeroize::{Zeroize, ZeroizeOnDrop};
@@ -22,7 +22,8 @@ impl EspKey {
         key
     }
 
-    /// Nonce and SPI for a peer to announce. No two connections have one session key, so they are as good as drawn.
+    /// Returns the nonce and SPI to announce. They are as good as random, because no two connections share a session
+    /// key.
     pub fn nonce_and_spi(session: &SessionKey, receiver: [u8; 6]) -> ([u8; 32], u32) {
         let mut bytes = [0; 36];
         expand(session, ANNOUNCEMENT, receiver, &mut bytes);

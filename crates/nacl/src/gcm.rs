@@ -1,4 +1,4 @@
-//! AES-256-GCM for datagrams between two Wefts whose processors have instructions for it
+//! AES-256-GCM for datagrams between two Weft peers whose processors have instructions for it
 //! (docs/protocol/extensions.md). NIST SP 800-38D; keys by HKDF-SHA256 (RFC 5869).
 
 use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, Tag, UnboundKey};
@@ -10,7 +10,7 @@ use crate::{OpenError, SessionKey, TAG_BYTES};
 /// Separates these keys from all others made of session keys.
 const SALT: &[u8] = b"weft sleeve aes-256-gcm";
 
-/// Seals or opens what travels in one direction of one connection under one session key. Never printed; wiped when dropped.
+/// Encrypts or decrypts one direction of one connection under one session key. Never printed; wiped when dropped.
 ///
 /// Each direction has a key of its own, so the nonce is the counter alone: four zero bytes, then the
 /// counter, big-endian. Whoever uses it sees to it that it seals no more than [`Self::MESSAGES_MAX`].

@@ -24,22 +24,22 @@ use crate::key::{SessionKey, WeakKeyError};
 pub const OFFER_BYTES: usize = SHARE_BYTES + size_of::<kem::PublicKey>();
 /// What the acceptor answers, bytes.
 pub const ANSWER_BYTES: usize = SHARE_BYTES + size_of::<kem::Ciphertext>();
-/// By which each shows that it has the same keys, bytes.
+/// The length of the confirmation with which each end proves that it has the same keys, in bytes.
 pub const CONFIRMATION_BYTES: usize = 32;
 
-/// Stands in front of whatever is hashed.
+/// The prefix of every hash input.
 const PROTOCOL: &[u8] = b"weft link 3 ";
-/// Of Argon2id. They are part of the version: with others no passphrase fits.
+/// The parameters of Argon2id. They are part of the protocol version: with other values, no passphrase would match.
 const SALT: &[u8; 16] = b"weft link 3 salt";
 const PASSES: u64 = 3;
 const MEMORY_BYTES: usize = 32 << 20;
 
-/// A passphrase as version 3 uses it. Whoever has it is a member. Never printed.
+/// A stretched passphrase, as version 3 uses it. It is enough to join the network. Never printed.
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub struct Stretched(pub(crate) [u8; KEY_BYTES]);
 
 impl Stretched {
-    /// By Argon2id, which takes 32 MiB for about a tenth of a second.
+    /// Stretches a passphrase with Argon2id, which takes 32 MiB for about a tenth of a second.
     pub fn new(passphrase: &[u8]) -> Self {
         let mut stretched = Self([0; KEY_BYTES]);
         let algorithm = PasswordHashAlgorithm::Argon2id13;
@@ -55,18 +55,18 @@ impl Stretched {
         stretched
     }
 
-    /// In no time, for simulations. It fits no real peer's.
+    /// Derives a key instantly, for simulations. It matches no real peer's key.
     pub fn simulated(passphrase: &[u8]) -> Self {
         Self(Sha256::digest(passphrase).into())
     }
 }
 
-/// What one end brings to an agreement.
+/// One end's inputs to a key agreement.
 #[derive(Clone, Copy)]
 pub struct Terms<'a> {
     /// The passphrase.
     pub stretched: &'a Stretched,
-    /// What was said before, as this end saw it: the dialler's header and then the acceptor's.
+    /// The protocol headers as this end saw them: the dialler's, and then the acceptor's.
     pub headers: &'a [u8],
     /// From a cryptographic generator, for this link alone.
     pub seed: &'a [u8; KEY_BYTES],
@@ -111,6 +111,7 @@ impl Dialler {
             &mut decapsulation_key,
             &seed,
         );
+
         let (secret, share) = terms.secret_and_share(&encapsulation_key);
         Box::new(Self {
             secret,
@@ -125,21 +126,22 @@ impl Dialler {
         &self.offer
     }
 
-    /// Takes the answer. An error if its share is none; a ciphertext that was changed shows in the confirmations.
+    /// Processes the answer. Fails if its share is invalid. A modified ciphertext is detected by the confirmations.
     pub fn finish(&self, answer: &[u8; ANSWER_BYTES]) -> Result<Agreement, WeakKeyError> {
         let (share, ciphertext) = parted(answer);
         let mut encapsulated = Zeroizing::new([0; KEY_BYTES]);
         kem::crypto_kem_mlkem768_dec(&mut encapsulated, ciphertext, &self.decapsulation_key);
-        let said = Transcript {
+
+        let transcript = Transcript {
             headers: &self.headers,
             offer: &self.offer,
             answer,
         };
-        said.agreement(&self.secret, share, &encapsulated, true)
+        transcript.agreement(&self.secret, share, &encapsulated, true)
     }
 }
 
-/// The acceptor's part: what to answer, and what comes of it. An error if the share or the key is none.
+/// The acceptor's side: returns the answer to send, and the agreement. Fails if the share or the key is invalid.
 pub fn accept(
     terms: Terms<'_>,
     offer: &[u8; OFFER_BYTES],
@@ -155,18 +157,20 @@ pub fn accept(
         &seed,
     )
     .map_err(|_| WeakKeyError)?;
+
     let (secret, share) = terms.secret_and_share(encapsulation_key);
     let answer = joined(&share, &ciphertext);
-    let said = Transcript {
+
+    let transcript = Transcript {
         headers: terms.headers,
         offer,
         answer: &answer,
     };
-    let agreement = said.agreement(&secret, theirs, &encapsulated, false)?;
+    let agreement = transcript.agreement(&secret, theirs, &encapsulated, false)?;
     Ok((answer, agreement))
 }
 
-/// All that was said in clear.
+/// Everything that was sent unencrypted.
 struct Transcript<'a> {
     headers: &'a [u8],
     offer: &'a [u8; OFFER_BYTES],
@@ -181,22 +185,29 @@ impl Transcript<'_> {
         encapsulated: &[u8; KEY_BYTES],
         is_dialler: bool,
     ) -> Result<Agreement, WeakKeyError> {
-        let (of_dialler, key): (_, &kem::PublicKey) = parted(self.offer);
-        let (of_acceptor, ciphertext): (_, &kem::Ciphertext) = parted(self.answer);
-        let exchanged = secret.key(theirs, key, [(of_dialler, key), (of_acceptor, ciphertext)])?;
+        let (dialler_share, key): (_, &kem::PublicKey) = parted(self.offer);
+        let (acceptor_share, ciphertext): (_, &kem::Ciphertext) = parted(self.answer);
+        let exchanged = secret.key(
+            theirs,
+            key,
+            [(dialler_share, key), (acceptor_share, ciphertext)],
+        )?;
         let both: Zeroizing<[u8; 64 + KEY_BYTES]> =
             Zeroizing::new(joined(&*exchanged, encapsulated));
-        let said = [PROTOCOL, self.headers, self.offer, self.answer];
-        let said = said
+
+        let transcript = [PROTOCOL, self.headers, self.offer, self.answer];
+        let transcript = transcript
             .iter()
             .fold(Sha512::new(), Digest::chain_update)
             .finalize();
-        let root = Salt::new(HKDF_SHA512, &said).extract(&*both);
+        let root = Salt::new(HKDF_SHA512, &transcript).extract(&*both);
+
         let derive = |label: &[u8]| {
             let mut key = [0; KEY_BYTES];
             expand(&root, &[PROTOCOL, label], &mut key);
             key
         };
+
         let mut labels = [&b"dialler confirms"[..], b"acceptor confirms"];
         if !is_dialler {
             labels.reverse();
@@ -221,7 +232,8 @@ pub struct Agreement {
 }
 
 impl Agreement {
-    /// Lets its receiver test one guess of the passphrase: the one by which it made its share.
+    /// Returns our confirmation. It lets the receiver test one guess of the passphrase: the one with which it made its
+    /// share.
     pub const fn confirmation(&self) -> &[u8; CONFIRMATION_BYTES] {
         &self.ours
     }
@@ -232,12 +244,12 @@ impl Agreement {
     }
 }
 
-/// Those of one link; neither leads to the other. Never printed.
+/// The keys of one link. Neither can be derived from the other. Never printed.
 #[derive(Clone, Zeroize)]
 pub struct Keys {
-    /// Of its messages.
+    /// The key for the link's messages.
     pub link: SessionKey,
-    /// Of the tunnels that belong to it.
+    /// The key for the link's tunnels.
     pub data: SessionKey,
 }
 

@@ -13,7 +13,7 @@ pub struct KeyPair {
     public: PublicKey,
 }
 
-/// The other end's public key leads to a shared secret everybody knows, or is no key at all.
+/// The other end's public key is invalid, or gives a publicly known shared secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("peer sent a public key of low order, or none")]
 pub struct WeakKeyError;

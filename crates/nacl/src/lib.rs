@@ -1,5 +1,5 @@
 //! NaCl as Weave Net uses it: X25519 box precomputation, the SHA-256 session key, and secretbox
-//! (XSalsa20-Poly1305) sealed and opened in place; and what Wefts use among themselves: another
+//! (XSalsa20-Poly1305) sealed and opened in place; and what Weft peers use among themselves: another
 //! key agreement ([`hybrid`]), keys that are renewed ([`pair`]), and another cipher for datagrams. The only crate that names a cipher library.
 //!
 //! Formats: docs/protocol/mesh.md 4.2-4.3, docs/protocol/sleeve.md 3, docs/protocol/extensions.md. Nothing here allocates per packet or panics on

@@ -1,5 +1,5 @@
-//! The secret that two Wefts key their tunnels by, and its renewal from fresh X25519 and ML-KEM-768 shares (docs/protocol/extensions.md,
-//! "Renewal"). It travels inside the link, which vouches for it.
+//! The secret from which two Weft peers derive their tunnel keys, and its renewal from fresh X25519 and ML-KEM-768
+//! shares (docs/protocol/extensions.md, "Renewal"). The renewal is sent inside the link, which authenticates it.
 
 use dryoc::classic::crypto_kem_mlkem768 as kem;
 use ring::hkdf::{HKDF_SHA512, Salt};
@@ -11,28 +11,28 @@ use crate::derive::{expand, joined, parted};
 use crate::hybrid::{ANSWER_BYTES, OFFER_BYTES};
 use crate::key::{SessionKey, WeakKeyError};
 
-/// Stands in front of every label.
+/// The prefix of every label.
 const PROTOCOL: &[u8] = b"weft pair ";
 
 /// The names of the dialler and of the acceptor.
 pub type Names = [[u8; 6]; 2];
 
-/// What two peers have in common for some minutes. Never printed.
+/// The secret that two peers share for a few minutes. Never printed.
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub struct PairSecret([u8; KEY_BYTES]);
 
 impl PairSecret {
-    /// The first of a link: what its handshake made for tunnels.
-    pub const fn first(of_link: &SessionKey) -> Self {
-        Self(*of_link.expose_bytes())
+    /// Returns a link's first secret: the tunnel key from its handshake.
+    pub const fn first(link_key: &SessionKey) -> Self {
+        Self(*link_key.expose_bytes())
     }
 
-    /// The secret itself, for the process that goes on with it as its first. Do not print or store.
+    /// Returns the secret, for a handover to a process that uses it as its first. Do not print or store it.
     pub const fn expose_bytes(&self) -> &[u8; KEY_BYTES] {
         &self.0
     }
 
-    /// The key for one purpose; it leads neither to the secret nor to that of another.
+    /// Derives the key for one purpose. It reveals neither the secret nor the key for another purpose.
     pub fn key(&self, purpose: &str) -> SessionKey {
         let mut key = Zeroizing::new([0; KEY_BYTES]);
         let secret = Salt::new(HKDF_SHA512, PROTOCOL).extract(&self.0);
@@ -40,7 +40,8 @@ impl PairSecret {
         SessionKey::from_bytes(*key)
     }
 
-    /// The acceptor's part of a renewal: what to answer, and the next secret. An error if a key of the offer is none.
+    /// The acceptor's side of a renewal: returns the answer to send, and the next secret. Fails if a key in the offer
+    /// is invalid.
     pub fn answer(
         &self,
         names: Names,
@@ -58,6 +59,7 @@ impl PairSecret {
             &entropy.draw(),
         )
         .map_err(|_| WeakKeyError)?;
+
         let answer = joined(PublicKey::from(&private).as_bytes(), &ciphertext);
         let next = self.next((&private, theirs), &encapsulated, names, [offer, &answer])?;
         Ok((answer, next))
@@ -74,9 +76,11 @@ impl PairSecret {
         if !shared.was_contributory() {
             return Err(WeakKeyError);
         }
+
         let both: Zeroizing<[u8; 2 * KEY_BYTES]> =
             Zeroizing::new(joined(shared.as_bytes(), encapsulated));
         let secret = Salt::new(HKDF_SHA512, &self.0).extract(&*both);
+
         let mut next = Self([0; KEY_BYTES]);
         expand(
             &secret,
@@ -95,7 +99,7 @@ pub struct Offer {
 }
 
 impl Offer {
-    /// With fresh keys.
+    /// Creates an offer with fresh keys.
     pub fn new(entropy: &mut Entropy) -> Box<Self> {
         let private = StaticSecret::from(*entropy.draw());
         let mut key = [0; size_of::<kem::PublicKey>()];
@@ -117,7 +121,8 @@ impl Offer {
         &self.bytes
     }
 
-    /// The secret after `last`. The answer has a public key (32) and a ciphertext (1088); an error if that key is none.
+    /// Returns the secret that follows `last`. The answer has a public key (32 bytes) and a ciphertext (1088). Fails if
+    /// that key is invalid.
     pub fn finish(
         &self,
         last: &PairSecret,
@@ -136,8 +141,8 @@ impl Offer {
     }
 }
 
-/// Where the private keys of renewals come from. Its state leads to nothing that was drawn before, and once it is stirred, an
-/// earlier state leads to nothing that is drawn later. Its state is never printed.
+/// The random generator for the private keys of renewals. Its state reveals no earlier output, and after a reseed an
+/// earlier state reveals no later output. Its state is never printed.
 #[derive(Zeroize, ZeroizeOnDrop)]
 pub struct Entropy([u8; KEY_BYTES]);
 
@@ -148,7 +153,7 @@ impl std::fmt::Debug for Entropy {
 }
 
 impl Entropy {
-    /// Out of a secret seed, which may have other uses.
+    /// Creates a generator from a secret seed, which may have other uses.
     pub fn new(seed: &[u8; KEY_BYTES]) -> Self {
         let mut entropy = Self([0; KEY_BYTES]);
         entropy.reseed(seed);
@@ -227,12 +232,12 @@ mod tests {
 
     #[test]
     fn nothing_is_drawn_twice_and_a_copy_that_is_not_stirred_draws_other_bytes() {
-        let (mut one, mut copy) = (Entropy::new(&[3; 32]), Entropy::new(&[3; 32]));
-        let drawn = one.draw::<32>();
+        let (mut entropy, mut copy) = (Entropy::new(&[3; 32]), Entropy::new(&[3; 32]));
+        let drawn = entropy.draw::<32>();
         assert_eq!(drawn, copy.draw());
-        assert_ne!(one.0, *drawn);
-        one.reseed(&[9; 32]);
+        assert_ne!(entropy.0, *drawn);
+        entropy.reseed(&[9; 32]);
         let next = copy.draw();
-        assert!(drawn != next && one.draw() != next);
+        assert!(drawn != next && entropy.draw() != next);
     }
 }

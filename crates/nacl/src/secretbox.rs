@@ -7,12 +7,12 @@ use zeroize::{Zeroize, ZeroizeOnDrop};
 
 use crate::{KEY_BYTES, NONCE_BYTES, NONCE_PREFIX_BYTES, SessionKey, TAG_BYTES};
 
-/// The box does not open: wrong key, wrong nonce, tampered with, or too short.
+/// Decryption failed: the key or the nonce is wrong, or the message was modified or is too short.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("decryption failed")]
 pub struct OpenError;
 
-/// Seals or opens what travels in one direction of one connection. Never printed.
+/// Encrypts or decrypts one direction of one connection. Never printed.
 #[derive(Clone, Zeroize, ZeroizeOnDrop)]
 pub struct DirectionKey {
     key: [u8; KEY_BYTES],

@@ -1,5 +1,5 @@
-//! The wait program: the system calls around what `src/` decides. Without the standard library, over the static C
-//! library, so it is small and the same code serves every processor. It allocates nothing.
+//! The wait program: the system calls around the logic in `src/`. It uses the static C library instead of the standard
+//! library, so it is small and the same code works on every architecture. It allocates nothing.
 
 #![no_std]
 #![no_main]
@@ -18,7 +18,7 @@ use timeout::{Interface, Step, Timeout};
 
 /// The interface that is waited for.
 const INTERFACE: &[u8] = b"ethwe";
-/// What is waited for is the letter at the end; whoever copies the program changes it.
+/// The last letter selects what to wait for. It is patched when the program is copied.
 static WAITS_FOR: [u8; 17] = *b"weft waits for: r";
 
 /// The exit status of any failure without one of its own.
@@ -28,7 +28,7 @@ const NOT_EXECUTABLE: c_int = 126;
 const NOT_FOUND: c_int = 127;
 /// Exit status when we are told to end.
 const TOLD_TO_END: c_int = 2;
-/// Longest time between two looks, milliseconds: where the kernel's news cannot be had it is all there is.
+/// The longest time between two checks, in milliseconds. Without netlink notifications, this polling is all there is.
 const LOOK_MS: c_int = 250;
 const STDERR: c_int = 2;
 
@@ -39,7 +39,7 @@ const SOCK_RAW: c_int = 3;
 /// Datagrams, or streams on some processors: either can be asked about interfaces.
 const SOCK_ANY: c_int = 2;
 const NETLINK_ROUTE: c_int = 0;
-/// News of links and of IPv4 routes.
+/// The netlink groups for changes of links and of IPv4 routes.
 const GROUPS: u32 = 0x1 | 0x40;
 const SIOCGIFFLAGS: c_ulong = 0x8913;
 const IFF_UP: c_short = 1;
@@ -121,7 +121,7 @@ extern "C" fn main(count: c_int, words: Strings, environment: Strings) -> c_int 
     run(unsafe { words.add(1) }, environment)
 }
 
-/// The first process of a container is deaf to signals it has no action for.
+/// Installs handlers for SIGINT and SIGTERM, because a container's first process ignores signals that have no handler.
 fn end_when_told() {
     extern "C" fn end(_: c_int) {
         // SAFETY: it may be called at any moment.
@@ -140,22 +140,22 @@ fn end_when_told() {
 
 /// Waits until there is an interface that works, or ends the program.
 fn wait(for_route: bool, environment: Strings) {
-    // News are heard of from here on, so none is missed between a look and the next.
-    let news = listen();
+    // Subscribe first, so that no change between two checks is missed.
+    let notifications = listen();
     // SAFETY: plain numbers.
-    let asking = unsafe { socket(AF_INET, SOCK_ANY, 0) };
-    let mut patience = Timeout::new(variable(environment, timeout::VARIABLE), now_ms());
+    let query_socket = unsafe { socket(AF_INET, SOCK_ANY, 0) };
+    let mut wait_timeout = Timeout::new(variable(environment, timeout::VARIABLE), now_ms());
     loop {
-        match patience.step(look(asking, for_route), now_ms()) {
+        match wait_timeout.step(look(query_socket, for_route), now_ms()) {
             Step::Run => break,
             Step::GiveUp => fail(&[b"Unable to find interface ", INTERFACE]),
-            Step::Wait => pause(news),
+            Step::Wait => pause(notifications),
         }
     }
     // SAFETY: both are ours, or -1, which is refused.
     unsafe {
-        close(news);
-        close(asking);
+        close(notifications);
+        close(query_socket);
     }
 }
 
@@ -169,16 +169,20 @@ fn listen() -> c_int {
     };
     // SAFETY: the address is whole and outlives the call.
     unsafe {
-        let news = socket(AF_NETLINK, SOCK_RAW, NETLINK_ROUTE);
-        bind(news, &address, size_of::<NetlinkAddress>() as c_uint);
-        news
+        let notifications = socket(AF_NETLINK, SOCK_RAW, NETLINK_ROUTE);
+        bind(
+            notifications,
+            &address,
+            size_of::<NetlinkAddress>() as c_uint,
+        );
+        notifications
     }
 }
 
-/// Waits for news, and not for too long.
-fn pause(news: c_int) {
+/// Waits for a netlink notification, for at most `LOOK_MS`.
+fn pause(notifications: c_int) {
     let mut polls = Poll {
-        descriptor: news,
+        descriptor: notifications,
         events: POLLIN,
         returned: 0,
     };
@@ -186,12 +190,19 @@ fn pause(news: c_int) {
     // SAFETY: the kernel writes into what it is given, and no more than that. A negative descriptor is passed over.
     unsafe {
         poll(&mut polls, 1, LOOK_MS);
-        // What they say does not matter: we look ourselves.
-        while news >= 0 && recv(news, buffer.as_mut_ptr().cast(), buffer.len(), MSG_DONTWAIT) > 0 {}
+        // Discard the notifications: the caller checks the state itself.
+        while notifications >= 0
+            && recv(
+                notifications,
+                buffer.as_mut_ptr().cast(),
+                buffer.len(),
+                MSG_DONTWAIT,
+            ) > 0
+        {}
     }
 }
 
-fn look(asking: c_int, for_route: bool) -> Interface {
+fn look(query_socket: c_int, for_route: bool) -> Interface {
     let mut request = InterfaceRequest {
         name: [0; 16],
         flags: 0,
@@ -199,7 +210,7 @@ fn look(asking: c_int, for_route: bool) -> Interface {
     };
     request.name[..INTERFACE.len()].copy_from_slice(INTERFACE);
     // SAFETY: the request is as large as the kernel's.
-    if unsafe { ioctl(asking, SIOCGIFFLAGS, &raw mut request) } < 0 {
+    if unsafe { ioctl(query_socket, SIOCGIFFLAGS, &raw mut request) } < 0 {
         Interface::Absent
     } else if request.flags & IFF_UP == 0 {
         Interface::Down
@@ -210,7 +221,7 @@ fn look(asking: c_int, for_route: bool) -> Interface {
     }
 }
 
-/// Whether multicast leaves by the interface. Where nobody can tell, nobody is kept waiting.
+/// Returns whether the interface has the multicast route. If the table cannot be read, returns `true` to end the wait.
 fn has_route() -> bool {
     let mut look = routes::Look::new(INTERFACE);
     let mut buffer = [0; 4096];
@@ -230,7 +241,7 @@ fn has_route() -> bool {
     look.is_found()
 }
 
-/// Becomes the program that the first word names.
+/// Executes the program that the first word names.
 fn run(words: Strings, environment: Strings) -> ! {
     // SAFETY: the caller has seen that there is a word.
     let program = unsafe { CStr::from_ptr(*words) };

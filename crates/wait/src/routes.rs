@@ -1,12 +1,12 @@
-//! The kernel's table of IPv4 routes as processes read it, `/proc/net/route`: a line per route, columns apart by
-//! tabs, the interface first and the destination after it, as the hexadecimal form of its bytes in memory.
+//! Parses `/proc/net/route`, the kernel's IPv4 routing table. Each line is a route with tab-separated columns: first
+//! the interface, and then the destination as hexadecimal in host byte order.
 
 /// The destination whose route a container gets last: all of multicast.
 const MULTICAST: [u8; 4] = [224, 0, 0, 0];
-/// Enough of a line: an interface's name and a destination, bytes.
+/// How many bytes of a line are kept: enough for the interface name and the destination.
 const LINE_BYTES: usize = 32;
 
-/// Looks for the route for multicast by an interface, in a table that comes in pieces.
+/// Searches for an interface's multicast route in a table that is read in pieces.
 #[derive(Debug)]
 pub struct Look<'a> {
     interface: &'a [u8],
@@ -17,7 +17,7 @@ pub struct Look<'a> {
 }
 
 impl<'a> Look<'a> {
-    /// Nothing is read yet.
+    /// Starts a search for this interface's route.
     pub const fn new(interface: &'a [u8]) -> Self {
         Self {
             interface,
@@ -27,11 +27,11 @@ impl<'a> Look<'a> {
         }
     }
 
-    /// Reads on.
+    /// Consumes the next piece of the table.
     pub fn read(&mut self, piece: &[u8]) {
         for byte in piece {
             if *byte == b'\n' {
-                self.is_found |= self.is_meant();
+                self.is_found |= self.is_multicast_route();
                 self.length = 0;
             } else if let Some(place) = self.line.get_mut(self.length) {
                 *place = *byte;
@@ -45,7 +45,7 @@ impl<'a> Look<'a> {
         self.is_found
     }
 
-    fn is_meant(&self) -> bool {
+    fn is_multicast_route(&self) -> bool {
         let line = self.line.get(..self.length).unwrap_or_default();
         let mut columns = line.split(|byte| *byte == b'\t');
         let is_interface = columns.next() == Some(self.interface);

@@ -12,13 +12,15 @@ use crate::shared::{InterfaceState, signal_eventfd};
 
 /// The minimum time between two logged notices of one kind, because remote senders can cause them.
 const NOTICE_INTERVAL: Duration = Duration::from_secs(10);
+/// The number of kinds of notice, each of which has its own rate limit.
+const NOTICE_KINDS: usize = 4;
 
 /// Sends the handshake thread's messages on the UDP port, and tells it when the TUN interface goes up or down.
 pub(crate) struct HandshakeIo<'s> {
     shared: &'s InterfaceState,
     is_up: bool,
     /// When a notice of each kind was last logged.
-    noticed: [Duration; 4],
+    noticed: [Duration; NOTICE_KINDS],
 }
 
 impl<'s> HandshakeIo<'s> {
@@ -27,7 +29,7 @@ impl<'s> HandshakeIo<'s> {
         Self {
             shared,
             is_up: false,
-            noticed: [Duration::ZERO; 4],
+            noticed: [Duration::ZERO; NOTICE_KINDS],
         }
     }
 }
@@ -80,6 +82,7 @@ fn refresh_link(shared: &InterfaceState, is_up: &mut bool, now: Now) {
             with_stack_wiped(|| shared.engine.device().set_up(up, now));
         }
     };
+
     // It may be up again by now.
     if shared.was_set_down.swap(false, SeqCst) {
         set_up(false);
@@ -90,7 +93,8 @@ fn refresh_link(shared: &InterfaceState, is_up: &mut bool, now: Now) {
 
 /// Returns whether a cookie reply may be sent: up to a quarter of the send buffer, or half for a known peer's address.
 fn has_room(shared: &InterfaceState, to: Endpoint, is_known: bool) -> bool {
-    shared.port.load().send_buffer_usage(to.address) < if is_known { 0.5 } else { 0.25 }
+    let usage_max = if is_known { 0.5 } else { 0.25 };
+    shared.port.load().send_buffer_usage(to.address) < usage_max
 }
 
 const fn kind(notice: Notice) -> usize {

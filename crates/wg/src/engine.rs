@@ -52,11 +52,11 @@ impl WireguardEngine {
     /// Creates an engine whose device is up, and has neither a key nor peers.
     pub fn new() -> io::Result<(Self, InputReceiver)> {
         let device = Device::new(*entropy()?);
-        let (waiting, input) = HandshakeQueue::new();
+        let (queue, input) = HandshakeQueue::new();
         let engine = Self {
             table: device.lookup_tables(),
             device: Mutex::new(device),
-            queue: waiting,
+            queue,
         };
         Ok((engine, InputReceiver(input)))
     }
@@ -80,26 +80,29 @@ impl WireguardEngine {
         // Data threads have priority, so that a flood of handshakes does not delay packets.
         rustix::process::nice(NICENESS)?;
         let mut busy_until = Duration::ZERO;
-        let mut places_due = Duration::ZERO;
+        let mut endpoint_refresh_due = Duration::ZERO;
         loop {
             let due = self.device().poll_timeout();
             let sleep = due.map_or(SLEEP_MAX, |due| {
                 due.saturating_sub(clock::uptime()).min(SLEEP_MAX)
             });
-            let heard = input.recv_timeout(sleep);
+            let received = input.recv_timeout(sleep);
+
             let now = clock::now();
             if !owner.on_wake(self.queue.take_changed(), now) {
                 return Ok(());
             }
-            match heard {
+
+            match received {
                 Ok(first) => {
                     if self.queue.datagram_count() > UNDER_LOAD_FROM {
                         busy_until = now.uptime + UNDER_LOAD_FOR;
-                        if now.uptime >= places_due {
-                            places_due = now.uptime + ENDPOINT_REFRESH;
+                        if now.uptime >= endpoint_refresh_due {
+                            endpoint_refresh_due = now.uptime + ENDPOINT_REFRESH;
                             self.queue.reserve_for(self.device().refresh_endpoint_ips());
                         }
                     }
+
                     let entropy = entropy()?;
                     let batch = std::iter::once(first).chain(input.try_iter()).take(BATCH);
                     with_stack_wiped(|| self.take(&entropy, batch, now.uptime < busy_until, now));
@@ -107,9 +110,11 @@ impl WireguardEngine {
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => return Ok(()),
             }
+
             if due.is_some_and(|due| due <= now.uptime) {
                 with_stack_wiped(|| self.device().handle_timeout(now));
             }
+
             // The device is not locked while a datagram is sent.
             let outputs = std::iter::from_fn(|| self.device().poll_output());
             outputs.for_each(|output| owner.handle_output(output, now));
@@ -133,8 +138,8 @@ impl WireguardEngine {
                 EngineInput::Datagram {
                     from,
                     message,
-                    needs_cookie: is_pressing,
-                } => device.handle_datagram(from, &message, is_pressing || is_busy, now),
+                    needs_cookie,
+                } => device.handle_datagram(from, &message, needs_cookie || is_busy, now),
                 EngineInput::Changed => {}
             }
         }
@@ -165,7 +170,7 @@ pub fn entropy() -> io::Result<Zeroizing<[u8; 32]>> {
 
 /// Runs `work`, and then zeroes the stack that it used, so that no key material stays there.
 pub fn with_stack_wiped<T>(work: impl FnOnce() -> T) -> T {
-    /// More than a handshake takes, bytes.
+    /// More stack than a handshake uses, in bytes.
     const STACK_BYTES: usize = 48 << 10;
     #[inline(never)]
     fn below<T>(work: impl FnOnce() -> T) -> T {

@@ -57,7 +57,7 @@ impl HandshakeQueue {
     /// Creates an empty queue, and returns it with its receiving end.
     pub(crate) fn new() -> (Self, Receiver<EngineInput>) {
         let (input, receiver) = sync_channel(ALL_MAX);
-        let waiting = Self {
+        let queue = Self {
             sender: input,
             changed: AtomicBool::new(false),
             datagrams: AtomicUsize::new(0),
@@ -65,7 +65,7 @@ impl HandshakeQueue {
             hasher: RandomState::new(),
             known: ArcSwap::default(),
         };
-        (waiting, receiver)
+        (queue, receiver)
     }
 
     /// Queues an input without blocking. Returns `false` if the queue is full.
@@ -93,18 +93,19 @@ impl HandshakeQueue {
 
     /// Queues a received handshake message, or drops it if a limit is reached.
     pub(crate) fn push_datagram(&self, from: Endpoint, message: &[u8]) {
-        let places = self.bucket(from);
-        let others = places.fetch_add(1, Relaxed);
-        let all = self.datagrams.fetch_add(1, Relaxed);
+        let bucket = self.bucket(from);
+        let queued_from_address = bucket.fetch_add(1, Relaxed);
+        let queued = self.datagrams.fetch_add(1, Relaxed);
         let input = || EngineInput::Datagram {
             from,
             message: message.to_vec(),
-            needs_cookie: others >= COOKIE_REQUIRED_FROM,
+            needs_cookie: queued_from_address >= COOKIE_REQUIRED_FROM,
         };
+
         let is_known = || self.known.load().contains(&from.address.ip());
-        let has_room = all < DATAGRAMS_MAX || all < DATAGRAMS_MAX + RESERVED && is_known();
-        let is_told = others < ADDRESS_MAX && has_room && self.push(input());
-        if !is_told {
+        let has_room = queued < DATAGRAMS_MAX || queued < DATAGRAMS_MAX + RESERVED && is_known();
+        let is_queued = queued_from_address < ADDRESS_MAX && has_room && self.push(input());
+        if !is_queued {
             self.leave(from);
         }
     }
@@ -132,8 +133,8 @@ impl HandshakeQueue {
             IpAddr::V4(ip) => u64::from(ip.to_bits()),
             IpAddr::V6(ip) => (ip.to_bits() >> 64) as u64,
         };
-        let kind = self.hasher.hash_one(address) % BUCKETS as u64;
-        &self.by_address[kind as usize]
+        let index = self.hasher.hash_one(address) % BUCKETS as u64;
+        &self.by_address[index as usize]
     }
 }
 

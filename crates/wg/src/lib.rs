@@ -63,8 +63,9 @@ pub enum Error {
 /// Creates an interface with `queues` queues, and serves it until the interface or its configuration socket is removed,
 /// or SIGINT or SIGTERM arrives. Calls `ready` once it can be configured. Call this before starting other threads.
 pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error> {
-    let failed = |what| move |error: io::Error| Error::System(what, error);
+    let failed = |step| move |error: io::Error| Error::System(step, error);
     let signals = linux::system::proc::termination_signalfd().map_err(failed("signals"))?;
+
     let tuns = Tap::create_queues(name, Layer::Packets, queues)?;
     let name = tuns[0].name().unwrap_or_else(|| name.to_owned());
     let mut netlink = Netlink::open()?;
@@ -76,11 +77,13 @@ pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error>
             tracing::debug!(%error, "super-packets not limited");
         }
     }
+
     let links = Watch::links()?;
     let socket = UapiSocket::bind(socket::default_path(&name))?;
     let port = UdpPort::bind(0, tuns.len())?;
     let (shared, inbox) = InterfaceState::new(tuns, port).map_err(failed("descriptors"))?;
     let shared = Arc::new(shared);
+
     threads::spawn_all(&shared).map_err(failed("threads"))?;
     shared::spawn("wg-control", &shared, move |shared| {
         shared
@@ -109,25 +112,29 @@ fn wait(
     // The inode lives as long as the socket is open, so watch for the loss of its name.
     let changes = inotify::WatchFlags::ATTRIB | inotify::WatchFlags::MOVE_SELF;
     inotify::add_watch(&watch, socket.path(), changes)?;
+
     while socket.is_still_at_path() {
-        let mut all = [
+        let mut poll_fds = [
             PollFd::new(signals, PollFlags::IN),
             PollFd::new(&watch, PollFlags::IN),
             PollFd::new(&shared.thread_exited, PollFlags::IN),
             PollFd::new(links, PollFlags::IN),
         ];
-        match poll(&mut all, None) {
+        match poll(&mut poll_fds, None) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
             Err(error) => return Err(error.into()),
         }
-        if !all[0].revents().is_empty() {
+
+        let [signal_poll, _, thread_exit_poll, link_poll] = &poll_fds;
+        if !signal_poll.revents().is_empty() {
             tracing::info!("stopping on signal");
             return Ok(());
         }
-        if !all[2].revents().is_empty() {
+        if !thread_exit_poll.revents().is_empty() {
             return shared.exit_result();
         }
-        if !all[3].revents().is_empty() {
+
+        if !link_poll.revents().is_empty() {
             let set_down = links.drain()?.set_down;
             if !set_down.is_empty()
                 && index(netlink, shared.tun()).is_some_and(|ours| set_down.contains(&ours))

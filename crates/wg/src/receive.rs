@@ -32,6 +32,9 @@ const ARENA_BYTES: usize = 8 * RECEIVE_BYTES;
 /// The most receive calls in one batch, so that small datagrams do not delay other work.
 const RECEIVES_MAX: usize = 128;
 
+/// The length of the EtherType, the last field of an Ethernet header.
+const ETHERTYPE_BYTES: usize = 2;
+
 /// The number of consecutive batches without an authenticated data message that counts as a flood.
 const FLOOD_FROM: u8 = 8;
 
@@ -66,17 +69,21 @@ impl<'s> Receiver<'s> {
         self.inbound.begin_batch(self.shared.engine.table());
         let now = clock::uptime();
         self.batches_without_data = self.batches_without_data.saturating_add(1);
-        let (mut filled, mut is_drained) = (0, false);
+
+        let mut filled = 0;
+        let mut is_drained = false;
         for _ in 0..RECEIVES_MAX {
             if filled + RECEIVE_BYTES > self.arena.len() {
                 break;
             }
+
             // An error here may also be about a datagram that was sent earlier.
             let Ok(arrival) = receive(socket, &mut self.arena[filled..filled + RECEIVE_BYTES])
             else {
                 is_drained = true;
                 break;
             };
+
             let end = filled + arrival.bytes;
             let mut start = filled;
             while start < end {
@@ -87,7 +94,9 @@ impl<'s> Receiver<'s> {
             // Coalesced packets stay in the buffer until the batch is written.
             filled = end;
         }
-        let (shared, tun) = (self.shared, self.tun);
+
+        let shared = self.shared;
+        let tun = self.tun;
         self.inbound
             .flush(now, &mut |event: Event| shared.engine.queue_event(event));
         self.merger
@@ -98,11 +107,13 @@ impl<'s> Receiver<'s> {
     }
 
     fn take(&mut self, arrival: &Received, range: Range<usize>, now: Duration) {
-        let (shared, tun) = (self.shared, self.tun);
+        let shared = self.shared;
+        let tun = self.tun;
         let from = Endpoint {
             address: arrival.from,
             local: arrival.to,
         };
+
         let datagram = &mut self.arena[range.clone()];
         match message_type(datagram) {
             Some(MessageType::Data) => {}
@@ -112,13 +123,15 @@ impl<'s> Receiver<'s> {
             }
             None => return,
         }
-        let mut tell = |event: Event| shared.engine.queue_event(event);
+
+        let mut sink = |event: Event| shared.engine.queue_event(event);
         let opened = self
             .inbound
-            .open(shared.engine.table(), from, datagram, now, &mut tell);
+            .open(shared.engine.table(), from, datagram, now, &mut sink);
         if opened.is_ok() {
             self.batches_without_data = 0;
         }
+
         let packet = match opened {
             Ok(Some(packet)) => packet,
             Ok(None) => return,
@@ -126,6 +139,7 @@ impl<'s> Receiver<'s> {
                 return tracing::trace!(from = %from.address, %refused, "message dropped");
             }
         };
+
         decapsulate_ecn(&mut datagram[packet.clone()], arrival.traffic_class);
         let is_v4 = datagram[packet.start] >> 4 == 4;
         let kind = if is_v4 {
@@ -133,9 +147,12 @@ impl<'s> Receiver<'s> {
         } else {
             ethertype::IPV6
         };
+
         let front = packet.start - ETHERNET_HEADER_BYTES;
-        datagram[front..packet.start - 2].fill(0);
-        datagram[packet.start - 2..packet.start].copy_from_slice(&kind.to_be_bytes());
+        let ethertype_at = packet.start - ETHERTYPE_BYTES;
+        datagram[front..ethertype_at].fill(0);
+        datagram[ethertype_at..packet.start].copy_from_slice(&kind.to_be_bytes());
+
         let frame = range.start + front..range.start + packet.end;
         self.merger.push(
             &mut self.arena,
@@ -159,12 +176,14 @@ fn inject(tun: &Tap, header: VnetHeader, arena: &[u8], parts: &[Range<usize>]) {
             ..header
         }
     };
+
     let header = header.to_bytes();
     let mut slices = [IoSlice::new(&header); PARTS_MAX + 1];
     for (at, (slice, part)) in slices[1..].iter_mut().zip(parts).enumerate() {
         let skipped = if at == 0 { ETHERNET_HEADER_BYTES } else { 0 };
         *slice = IoSlice::new(&arena[part.start + skipped..part.end]);
     }
+
     if let Err(error) = tun.write(&slices[..=parts.len().min(PARTS_MAX)]) {
         // This happens while the interface is down, for example.
         tracing::trace!(%error, "packet not handed on");

@@ -43,6 +43,8 @@ pub(crate) const STAGED_RETRY: Duration = Duration::from_secs(1);
 const MTU_REFRESH: Duration = Duration::from_secs(1);
 /// The offset of the Ethernet header in a datagram.
 const FRAME_START: usize = DATA_HEADER_BYTES - ETHERNET_HEADER_BYTES;
+/// The offset of the EtherType in an Ethernet header.
+const ETHERTYPE_AT: usize = ETHERNET_HEADER_BYTES - 2;
 
 /// A packet that waits for a session.
 struct StagedPacket {
@@ -95,10 +97,12 @@ impl<'s> Sender<'s> {
         if has_new_session || self.now >= self.staged_retried_at + STAGED_RETRY {
             self.retry_staged();
         }
+
         let mut buffer = std::mem::take(&mut self.buffer);
         let taken = (0..PACKETS_MAX).try_for_each(|_| self.take_one(&mut buffer));
         self.buffer = buffer;
         self.batch.end();
+
         match taken {
             ControlFlow::Continue(()) => Ok(true),
             ControlFlow::Break(error) if error.kind() == io::ErrorKind::WouldBlock => Ok(true),
@@ -147,27 +151,30 @@ impl<'s> Sender<'s> {
         let Some(packet) = IpHeader::parse(&frame[ETHERNET_HEADER_BYTES..]) else {
             return;
         };
-        let Some(peer) = self.lane(packet.destination) else {
+        let Some(peer) = self.peer_for(packet.destination) else {
             return;
         };
+
         let waits = since.is_none() && peer.staged_packets.load(Relaxed) > 0;
         if waits && peer.can_send(self.now) {
             // Staged packets go first, to keep the order.
             self.retry_staged();
         }
+
         let ecn = ecn_bits(&frame[ETHERNET_HEADER_BYTES..]);
         let since = since.unwrap_or(self.now);
-        // The session may have come just now, after others were parked.
+        // The session may have come up just now, after other packets were staged.
         if !self.batch.aim(&peer, ecn, since) || self.first_staged(&peer).is_some() {
             return self.stage(peer, header, frame, since);
         }
+
         let kind = match packet.destination {
             IpAddr::V4(_) => ethertype::IPV4,
             IpAddr::V6(_) => ethertype::IPV6,
         };
         frame[..ETHERNET_HEADER_BYTES].fill(0);
-        frame[ETHERNET_HEADER_BYTES - 2..ETHERNET_HEADER_BYTES]
-            .copy_from_slice(&kind.to_be_bytes());
+        frame[ETHERTYPE_AT..ETHERNET_HEADER_BYTES].copy_from_slice(&kind.to_be_bytes());
+
         let shift = ETHERNET_HEADER_BYTES as u16;
         let moved = VnetHeader {
             header_bytes: header.header_bytes.saturating_add(shift),
@@ -175,10 +182,10 @@ impl<'s> Sender<'s> {
             ..header
         };
         match GsoLayout::parse(&moved, frame) {
-            Ok(Some(cut)) => {
-                for at in 0..cut.count() {
-                    self.batch.append(cut.segment_len(at), |out| {
-                        cut.write(frame, at, out);
+            Ok(Some(layout)) => {
+                for at in 0..layout.count() {
+                    self.batch.append(layout.segment_len(at), |out| {
+                        layout.write(frame, at, out);
                     });
                 }
             }
@@ -190,7 +197,7 @@ impl<'s> Sender<'s> {
         }
     }
 
-    fn lane(&mut self, destination: IpAddr) -> Option<Arc<SharedPeer>> {
+    fn peer_for(&mut self, destination: IpAddr) -> Option<Arc<SharedPeer>> {
         if let Some((_, peer)) = self
             .recent
             .as_ref()
@@ -208,14 +215,15 @@ impl<'s> Sender<'s> {
         if peer.staged_packets.load(Relaxed) == 0 {
             return None;
         }
-        let is_for_it = |parked: &StagedPacket| Arc::ptr_eq(&parked.peer, peer);
-        self.staged.iter().position(is_for_it)
+        let is_for_peer = |staged: &StagedPacket| Arc::ptr_eq(&staged.peer, peer);
+        self.staged.iter().position(is_for_peer)
     }
 
     fn stage(&mut self, peer: Arc<SharedPeer>, header: VnetHeader, frame: &[u8], since: Duration) {
         if peer.endpoint().is_none() {
             return;
         }
+
         // Drop the oldest packet, which is the least likely to be still useful.
         let oldest = if peer.staged_packets.load(Relaxed) >= STAGED_MAX {
             let Some(at) = self.first_staged(&peer) else {
@@ -229,11 +237,13 @@ impl<'s> Sender<'s> {
         if let Some(oldest) = oldest.and_then(|at| self.staged.remove(at)) {
             oldest.peer.staged_packets.fetch_sub(1, Relaxed);
         }
+
         peer.staged_packets.fetch_add(1, Relaxed);
         if peer.can_send(self.now) {
             // The session came up after the check, so no other wake-up may follow.
             signal_eventfd(&self.queue.session_ready);
         }
+
         self.staged.push_back(StagedPacket {
             peer,
             since,
@@ -248,14 +258,14 @@ struct GsoBatch<'s> {
     shared: &'s InterfaceState,
     now: Duration,
     mtu_bytes: usize,
-    mtu_looked: Duration,
+    mtu_refreshed_at: Duration,
     aim: Option<(Arc<SharedPeer>, SendPath, u8)>,
     buffer: Box<[u8]>,
     filled: usize,
     count: usize,
-    /// Length of each but the last.
+    /// The length of every datagram except the last.
     datagram_bytes: usize,
-    /// Whether the last is shorter, so that none can follow.
+    /// Whether the last datagram is shorter, so that no other can follow it.
     is_closed: bool,
 }
 
@@ -265,7 +275,7 @@ impl<'s> GsoBatch<'s> {
             shared,
             now: Duration::ZERO,
             mtu_bytes: 0,
-            mtu_looked: Duration::ZERO,
+            mtu_refreshed_at: Duration::ZERO,
             aim: None,
             buffer: vec![0; 2 * READ_BYTES].into(),
             filled: 0,
@@ -278,8 +288,8 @@ impl<'s> GsoBatch<'s> {
     fn begin(&mut self, now: Duration) {
         self.now = now;
         self.mtu_bytes = self.shared.mtu_bytes.load(Relaxed);
-        if now >= self.mtu_looked + MTU_REFRESH {
-            self.mtu_looked = now;
+        if now >= self.mtu_refreshed_at + MTU_REFRESH {
+            self.mtu_refreshed_at = now;
             self.shared.engine.notify_changed();
         }
     }
@@ -302,13 +312,14 @@ impl<'s> GsoBatch<'s> {
         self.aim.is_some()
     }
 
-    /// Adds one packet, which `write` puts behind an Ethernet header; `frame_bytes` is both.
+    /// Adds one packet, which `write` puts after an Ethernet header. `frame_bytes` includes that header.
     fn append(&mut self, frame_bytes: usize, write: impl FnOnce(&mut [u8])) {
         let packet_bytes = frame_bytes - ETHERNET_HEADER_BYTES;
         let bytes = Session::message_bytes(packet_bytes, self.mtu_bytes);
         if bytes > UDP_PAYLOAD_MAX_BYTES {
             return;
         }
+
         let is_full = self.is_closed
             || self.count == RUN_DATAGRAMS_MAX
             || bytes > self.datagram_bytes
@@ -316,15 +327,18 @@ impl<'s> GsoBatch<'s> {
         if self.count > 0 && is_full {
             self.send();
         }
+
         let Some((_, path, _)) = &self.aim else {
             return;
         };
+
         let datagram = &mut self.buffer[self.filled..self.filled + bytes];
         write(&mut datagram[FRAME_START..FRAME_START + frame_bytes]);
         datagram[DATA_HEADER_BYTES + packet_bytes..].fill(0);
         if !path.session.seal(datagram) {
             return;
         }
+
         if self.count == 0 {
             self.datagram_bytes = bytes;
         }
@@ -346,6 +360,7 @@ impl<'s> GsoBatch<'s> {
                 tracing::debug!(to = %to.address, %error, "packets not sent");
             }
         }
+
         self.filled = 0;
         self.count = 0;
         self.is_closed = false;

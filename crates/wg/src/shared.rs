@@ -45,7 +45,7 @@ pub(crate) struct InterfaceState {
     pub(crate) engine: WireguardEngine,
     /// An eventfd that is signalled when a thread has ended, which stops the interface.
     pub(crate) thread_exited: OwnedFd,
-    why: Mutex<Option<io::Error>>,
+    exit_error: Mutex<Option<io::Error>>,
 }
 
 impl InterfaceState {
@@ -54,13 +54,13 @@ impl InterfaceState {
     pub(crate) fn new(tuns: Vec<Tap>, port: UdpPort) -> io::Result<(Self, InputReceiver)> {
         let event_fd = || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK);
         let queue = |tun| {
-            let (ready, moved) = (event_fd()?, event_fd()?);
             Ok(Queue {
                 tun,
-                session_ready: ready,
-                port_changed: moved,
+                session_ready: event_fd()?,
+                port_changed: event_fd()?,
             })
         };
+
         let (engine, inbox) = WireguardEngine::new()?;
         engine.device().set_up(false, clock::now());
         let shared = Self {
@@ -71,7 +71,7 @@ impl InterfaceState {
             was_set_down: AtomicBool::new(false),
             engine,
             thread_exited: event_fd()?,
-            why: Mutex::new(None),
+            exit_error: Mutex::new(None),
         };
         Ok((shared, inbox))
     }
@@ -83,8 +83,11 @@ impl InterfaceState {
 
     /// Takes the result of the interface's thread that ended last: its error, or `Ok` if it had none.
     pub(crate) fn exit_result(&self) -> io::Result<()> {
-        let mut why = self.why.lock().unwrap_or_else(PoisonError::into_inner);
-        why.take().map_or(Ok(()), Err)
+        let mut exit_error = self
+            .exit_error
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner);
+        exit_error.take().map_or(Ok(()), Err)
     }
 }
 
@@ -112,7 +115,10 @@ pub(crate) fn spawn(
         // What a panic leaves half-done ends with the process.
         let ended = catch_unwind(AssertUnwindSafe(|| work(&shared)));
         let ended = ended.unwrap_or_else(|_| Err(io::Error::other(format!("{name} panicked"))));
-        *shared.why.lock().unwrap_or_else(PoisonError::into_inner) = ended.err();
+        *shared
+            .exit_error
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = ended.err();
         signal_eventfd(&shared.thread_exited);
     });
     spawned.map(drop)

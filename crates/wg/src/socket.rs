@@ -25,7 +25,7 @@ use crate::shared::{InterfaceState, signal_eventfd};
 
 /// The directory in which all implementations put their sockets.
 const DIRECTORY: &str = "/var/run/wireguard";
-/// Longest request, bytes: a hundred thousand allowed addresses and more.
+/// The longest request, in bytes. It has room for more than a hundred thousand allowed IPs.
 const REQUEST_BYTES_MAX: usize = 16 << 20;
 /// The initial buffer size for a request, in bytes.
 const REQUEST_BYTES: usize = 64 << 10;
@@ -83,13 +83,16 @@ impl UapiSocket {
         directory
             .create(path.parent().unwrap_or(path))
             .map_err(failed)?;
+
         if UnixStream::connect(path).is_ok() {
             return Err(SocketError::InUse(path.to_owned()));
         }
+
         match std::fs::remove_file(path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => {}
         }
+
         // Only the owner may connect, because any client can read the private key.
         let before = rustix::process::umask(Mode::RWXG | Mode::RWXO);
         let listener = UnixListener::bind(path);
@@ -119,7 +122,8 @@ impl UapiSocket {
 
     /// Answers `get` requests about an engine that listens on `port`, and rejects all other requests.
     pub fn serve_read_only(&self, engine: &Arc<WireguardEngine>, port: u16) -> io::Result<()> {
-        let (listener, engine) = (self.listener.try_clone()?, Arc::downgrade(engine));
+        let listener = self.listener.try_clone()?;
+        let engine = Arc::downgrade(engine);
         let answer: Arc<Answer> = Arc::new(move |request| {
             if !request.starts_with(b"get=1\n") {
                 return Err(Errno::PERM);
@@ -142,19 +146,20 @@ fn answering(shared: &Arc<InterfaceState>) -> Arc<Answer> {
 /// Accepts clients. A lack of resources for one of them does not stop the interface.
 fn serve_all(clients: impl Iterator<Item = io::Result<UnixStream>>, answer: &Arc<Answer>) {
     // The reference count tracks the number of clients.
-    let places = Arc::new(());
+    let client_slots = Arc::new(());
     for client in clients {
         let served = client.and_then(|stream| {
-            if Arc::strong_count(&places) > CLIENTS_MAX {
+            if Arc::strong_count(&client_slots) > CLIENTS_MAX {
                 return Ok(());
             }
-            let (answer, place) = (Arc::clone(answer), Arc::clone(&places));
+            let answer = Arc::clone(answer);
+            let slot = Arc::clone(&client_slots);
             let thread = std::thread::Builder::new().name("wg-client".to_owned());
             let spawned = thread.spawn(move || {
                 if let Err(error) = talk(&stream, &*answer) {
                     tracing::debug!(%error, "client of the configuration socket");
                 }
-                drop(place);
+                drop(slot);
             });
             spawned.map(drop)
         });
@@ -193,17 +198,19 @@ impl<S: Read> Requests<S> {
 
     /// Returns the next request with its empty line, or why it is rejected, or `None` if the client has gone.
     fn next(&mut self) -> io::Result<Option<Result<Zeroizing<Vec<u8>>, Errno>>> {
-        let (mut looked, mut is_too_long) = (0, false);
+        let mut searched = 0;
+        let mut is_too_long = false;
         loop {
-            let new = &self.room[looked..self.filled];
-            if let Some(end) = new.windows(2).position(|two| two == b"\n\n") {
-                let request = self.split(looked + end + 2);
+            let new = &self.room[searched..self.filled];
+            if let Some(end) = new.windows(2).position(|pair| pair == b"\n\n") {
+                let request = self.split(searched + end + 2);
                 return Ok(Some(if is_too_long {
                     Err(Errno::PROTO)
                 } else {
                     Ok(request)
                 }));
             }
+
             if self.filled == REQUEST_BYTES_MAX {
                 // Read the rest too: a client that is still writing would not read the response.
                 is_too_long = true;
@@ -212,7 +219,8 @@ impl<S: Read> Requests<S> {
             } else if self.filled == self.room.len() {
                 self.room = self.copy(0, 2 * self.filled);
             }
-            looked = self.filled.saturating_sub(1);
+
+            searched = self.filled.saturating_sub(1);
             match self.stream.read(&mut self.room[self.filled..]) {
                 // A truncated request is not applied at all.
                 Ok(0) => {
@@ -225,7 +233,7 @@ impl<S: Read> Requests<S> {
         }
     }
 
-    /// Takes so many bytes away from the front.
+    /// Removes the first `bytes` bytes from the buffer, and returns them.
     fn split(&mut self, bytes: usize) -> Zeroizing<Vec<u8>> {
         let left = self.filled - bytes;
         let rest = self.copy(bytes, left.next_power_of_two().max(REQUEST_BYTES));
@@ -235,7 +243,7 @@ impl<S: Read> Requests<S> {
         first
     }
 
-    /// What was read from some place on, with room for so many bytes.
+    /// Copies the input from offset `from` into a new buffer of `bytes` bytes.
     fn copy(&self, from: usize, bytes: usize) -> Zeroizing<Vec<u8>> {
         let mut room = Zeroizing::new(vec![0; bytes]);
         room[..self.filled - from].copy_from_slice(&self.room[from..self.filled]);
@@ -243,7 +251,7 @@ impl<S: Read> Requests<S> {
     }
 }
 
-/// Serves one client until it goes.
+/// Serves one client until it disconnects.
 fn talk(mut stream: &UnixStream, answer: &Answer) -> io::Result<()> {
     let mut requests = Requests::new(stream);
     while let Some(request) = requests.next()? {
@@ -261,8 +269,8 @@ fn talk(mut stream: &UnixStream, answer: &Answer) -> io::Result<()> {
 /// Carries out a request and returns the response.
 fn answer(request: &[u8], shared: &InterfaceState) -> Result<Zeroizing<String>, Errno> {
     let request = std::str::from_utf8(request).map_err(|_| Errno::INVAL)?;
-    let (what, lines) = request.split_once('\n').unwrap_or_default();
-    match what {
+    let (operation, lines) = request.split_once('\n').unwrap_or_default();
+    match operation {
         "get=1" => Ok(describe(shared)),
         "set=1" => {
             set(shared, lines.strip_suffix('\n').unwrap_or_default()).map(|()| Zeroizing::default())
@@ -285,14 +293,15 @@ fn set(shared: &InterfaceState, lines: &str) -> Result<(), Errno> {
         Ok(settings) => settings,
         Err(error) => {
             tracing::warn!("configuration refused: {error}");
-            let is_garbled = matches!(error, SettingsError::NotKeyValue(_));
-            return Err(if is_garbled {
+            let is_malformed = matches!(error, SettingsError::NotKeyValue(_));
+            return Err(if is_malformed {
                 Errno::PROTO
             } else {
                 Errno::INVAL
             });
         }
     };
+
     // The lock also serialises changes of the port and the fwmark.
     let mut device = shared.engine.device();
     if let Err(error) = set_port(shared, settings.listen_port, settings.fwmark) {
@@ -300,6 +309,7 @@ fn set(shared: &InterfaceState, lines: &str) -> Result<(), Errno> {
         tracing::warn!("configuration refused: {error}");
         return Err(Errno::from_io_error(&error).unwrap_or(Errno::IO));
     }
+
     device.apply(settings, clock::now());
     drop(device);
     // If the queue is full, the handshake thread is busy and soon sees the change.
@@ -323,7 +333,7 @@ fn number_scopes(lines: &str) -> Zeroizing<String> {
     all
 }
 
-/// The number of an interface of the namespace our datagrams leave from.
+/// Returns the index of an interface in the namespace from which our datagrams are sent.
 fn index_of(name: &str) -> Option<u32> {
     let link = Netlink::open().ok()?.link(name).ok()??;
     Some(link.index)
@@ -404,8 +414,8 @@ mod tests {
         let all = [&b"get=1\n\n"[..], &long, b"set=1\n\n"];
         let text = all.concat();
         for cut in (0..20).chain(text.len() - 20..text.len()) {
-            let (one, other) = text.split_at(cut);
-            let mut requests = Requests::new(one.chain(other));
+            let (head, tail) = text.split_at(cut);
+            let mut requests = Requests::new(head.chain(tail));
             for expected in all {
                 let request = requests.next().unwrap().unwrap().unwrap();
                 assert!(*request == expected, "cut at {cut}");
@@ -417,8 +427,8 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn any_text_is_taken_apart_at_its_empty_lines(text in "(\n|=|%|]|é|endpoint=){0,40}", cut in 0..400_usize) {
-            let (one, other) = text.as_bytes().split_at(cut % (text.len() + 1));
-            let mut requests = Requests::new(one.chain(other));
+            let (head, tail) = text.as_bytes().split_at(cut % (text.len() + 1));
+            let mut requests = Requests::new(head.chain(tail));
             for expected in text.split_inclusive("\n\n") {
                 let request = requests.next().unwrap().unwrap();
                 let whole = expected.ends_with("\n\n").then_some(expected.as_bytes());

@@ -18,79 +18,88 @@ const FLOOD_PAUSE: Duration = Duration::from_micros(200);
 
 /// Starts the data threads of all queues.
 pub(crate) fn spawn_all(shared: &Arc<InterfaceState>) -> io::Result<()> {
-    let is_alone = std::thread::available_parallelism().map_or(1, usize::from) == 1;
-    for place in 0..shared.queues.len() {
-        if is_alone {
+    let has_one_core = std::thread::available_parallelism().map_or(1, usize::from) == 1;
+    for queue_index in 0..shared.queues.len() {
+        if has_one_core {
             spawn("wg-data", shared, move |shared| {
-                run(shared, place, true, true)
+                run(shared, queue_index, true, true)
             })?;
             continue;
         }
         spawn("wg-out", shared, move |shared| {
-            run(shared, place, true, false)
+            run(shared, queue_index, true, false)
         })?;
         spawn("wg-in", shared, move |shared| {
-            run(shared, place, false, true)
+            run(shared, queue_index, false, true)
         })?;
     }
     Ok(())
 }
 
 /// Serves a queue, one way or both, until the interface is gone.
-fn run(shared: &InterfaceState, place: usize, is_out: bool, is_in: bool) -> io::Result<()> {
-    let queue = &shared.queues[place];
-    let mut outward = is_out.then(|| Sender::new(shared, queue));
-    let mut inward = is_in.then(|| Receiver::new(shared, queue));
+fn run(
+    shared: &InterfaceState,
+    queue_index: usize,
+    is_sending: bool,
+    is_receiving: bool,
+) -> io::Result<()> {
+    let queue = &shared.queues[queue_index];
+    let mut sender = is_sending.then(|| Sender::new(shared, queue));
+    let mut receiver = is_receiving.then(|| Receiver::new(shared, queue));
     loop {
         // A send-only thread holds no reference, or it would keep a replaced port open.
-        let port = inward.is_some().then(|| shared.port.load_full());
-        let sockets = port.iter().flat_map(|port| port.sockets(place));
+        let port = receiver.is_some().then(|| shared.port.load_full());
+        let sockets = port.iter().flat_map(|port| port.sockets(queue_index));
         let sockets: Vec<BorrowedFd<'_>> = sockets.collect();
-        let mut all: Vec<PollFd<'_>> = Vec::with_capacity(sockets.len() + 3);
-        all.extend(
+
+        let mut poll_fds: Vec<PollFd<'_>> = Vec::with_capacity(sockets.len() + 3);
+        poll_fds.extend(
             sockets
                 .iter()
                 .map(|socket| PollFd::new(socket, PollFlags::IN)),
         );
-        if inward.is_some() {
-            all.push(PollFd::new(&queue.port_changed, PollFlags::IN));
+        if receiver.is_some() {
+            poll_fds.push(PollFd::new(&queue.port_changed, PollFlags::IN));
         }
-        if outward.is_some() {
-            all.push(PollFd::new(&queue.tun, PollFlags::IN));
-            all.push(PollFd::new(&queue.session_ready, PollFlags::IN));
+
+        if sender.is_some() {
+            poll_fds.push(PollFd::new(&queue.tun, PollFlags::IN));
+            poll_fds.push(PollFd::new(&queue.session_ready, PollFlags::IN));
         }
         // Poll these sockets until the port changes.
-        let mut is_moved = false;
-        while !is_moved {
-            let look = Timespec {
+        let mut has_port_changed = false;
+        while !has_port_changed {
+            let retry_timeout = Timespec {
                 tv_sec: STAGED_RETRY.as_secs().cast_signed(),
                 tv_nsec: 0,
             };
-            let waits = outward.as_ref().is_some_and(Sender::has_staged);
-            match poll(&mut all, waits.then_some(&look)) {
+            let waits = sender.as_ref().is_some_and(Sender::has_staged);
+            match poll(&mut poll_fds, waits.then_some(&retry_timeout)) {
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
             }
-            if let Some(inward) = &mut inward {
+
+            if let Some(receiver) = &mut receiver {
                 let mut is_flooded = false;
-                for (socket, seen) in sockets.iter().zip(&all) {
-                    if !seen.revents().is_empty() {
-                        is_flooded = inward.receive_batch(*socket);
+                for (socket, poll_fd) in sockets.iter().zip(&poll_fds) {
+                    if !poll_fd.revents().is_empty() {
+                        is_flooded = receiver.receive_batch(*socket);
                     }
                 }
-                if is_flooded && !is_out {
+                if is_flooded && !is_sending {
                     std::thread::sleep(FLOOD_PAUSE);
                 }
-                is_moved = !all[sockets.len()].revents().is_empty();
+                has_port_changed = !poll_fds[sockets.len()].revents().is_empty();
             }
-            if let Some(outward) = &mut outward {
-                let has_new_session = all
+
+            if let Some(sender) = &mut sender {
+                let has_new_session = poll_fds
                     .last()
                     .is_some_and(|event_fd| !event_fd.revents().is_empty());
                 if has_new_session {
                     clear_eventfd(&queue.session_ready);
                 }
-                if !outward.send_batch(has_new_session)? {
+                if !sender.send_batch(has_new_session)? {
                     return Ok(());
                 }
             }

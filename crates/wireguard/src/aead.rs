@@ -44,7 +44,8 @@ impl Key {
         let is_sealed = if text.len() >= self.wide_from_bytes {
             seal_wide(text, tag, Some(aad), &nonce, &self.bytes).is_ok()
         } else {
-            let (nonce, aad) = (Nonce::assume_unique_for_key(nonce), Aad::from(aad));
+            let nonce = Nonce::assume_unique_for_key(nonce);
+            let aad = Aad::from(aad);
             let made = ring_key(&self.bytes).seal_in_place_separate_tag(nonce, aad, text);
             made.map(|made| tag.copy_from_slice(made.as_ref())).is_ok()
         };

@@ -34,7 +34,7 @@ impl Prefix {
         address.map(|address| Self { address, length })
     }
 
-    /// First and last address as numbers.
+    /// Returns the first and the last address as numbers.
     fn bounds(&self) -> (u128, u128) {
         let (first, bits) = match self.address {
             IpAddr::V4(ip) => (ip.to_bits().into(), 32),
@@ -80,7 +80,7 @@ pub struct AllowedIps<T> {
     v6: Ranges<u128, T>,
 }
 
-/// Where each range begins, and whose it is.
+/// The first address and the owner of each range.
 #[derive(Debug, Clone)]
 struct Ranges<K, T> {
     starts: Vec<K>,
@@ -117,12 +117,13 @@ impl<T: Clone> AllowedIps<T> {
 
 impl<K: Copy + Ord + TryFrom<u128>, T: Clone> Ranges<K, T> {
     fn new(mut prefixes: Vec<(Prefix, T)>, highest: u128) -> Self {
-        // The wider first: what lies within comes after what is around it.
+        // This order puts each prefix before those that it contains.
         prefixes.sort_by_key(|(prefix, _)| *prefix);
         let mut ranges = Self {
             starts: Vec::new(),
             owners: Vec::new(),
         };
+
         ranges.begin(0, None);
         let mut around: Vec<(u128, T)> = Vec::new();
         for (prefix, owner) in prefixes {
@@ -135,7 +136,7 @@ impl<K: Copy + Ord + TryFrom<u128>, T: Clone> Ranges<K, T> {
         ranges
     }
 
-    /// Ends all prefixes that end before an address.
+    /// Closes the enclosing prefixes that end before the address `before`.
     fn leave(&mut self, around: &mut Vec<(u128, T)>, before: u128) {
         while let Some((last, _)) = around.pop_if(|(last, _)| *last < before) {
             let outer = around.last().map(|(_, owner)| owner.clone());

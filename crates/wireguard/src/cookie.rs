@@ -13,7 +13,9 @@ use zeroize::Zeroizing;
 use crate::crypto::{MAC_BYTES, XNONCE_BYTES, constant_time_eq, hash, mac, xaead_open, xaead_seal};
 use crate::keys::{PublicKey, Secret};
 use crate::limits::{COOKIE_LATENCY, COOKIE_REFRESH_TIME};
-use crate::message::{COOKIE_BYTES, MessageType, array_at, cookie, u32_at};
+use crate::message::{
+    COOKIE_BYTES, MessageType, RECEIVER_AT, SENDER_AT, array_at, cookie, u32_at, write_index,
+};
 
 const LABEL_MAC1: &[u8] = b"mac1----";
 const LABEL_COOKIE: &[u8] = b"cookie--";
@@ -81,11 +83,13 @@ impl CookieChecker {
         if !constant_time_eq(&mac(&self.keys.mac1, body), mac1) {
             return MacCheck::Invalid;
         }
+
         let secret = self.secret.as_ref();
         let secret = secret.filter(|(_, since)| now < *since + COOKIE_REFRESH_TIME);
         let Some((secret, _)) = secret else {
             return MacCheck::ValidMac1;
         };
+
         let known = &message[..message.len() - MAC_BYTES];
         if constant_time_eq(&mac(&make_cookie(secret, from), known), mac2) {
             MacCheck::ValidMac2
@@ -96,11 +100,11 @@ impl CookieChecker {
 
     /// Returns whether the rate limit for cookie replies allows one more, and if so counts it.
     pub(crate) fn take_reply_token(&mut self, now: Duration) -> bool {
-        let told = self.spent_until.max(now.saturating_sub(REPLY_BURST)) + REPLY_INTERVAL;
-        if told <= now {
-            self.spent_until = told;
+        let next = self.spent_until.max(now.saturating_sub(REPLY_BURST)) + REPLY_INTERVAL;
+        if next <= now {
+            self.spent_until = next;
         }
-        told <= now
+        next <= now
     }
 
     /// Creates the cookie reply to a message that lacks a valid `mac2`.
@@ -116,12 +120,14 @@ impl CookieChecker {
             Some(secret) => self.secret.insert(secret),
             None => self.secret.insert((Zeroizing::new(rng.random()), now)),
         };
+
         let nonce: [u8; XNONCE_BYTES] = rng.random();
         let (_, mac1, _) = split_macs(message);
         let sealed = xaead_seal(&self.keys.cookie, nonce, &make_cookie(secret, from), mac1);
+
         let mut reply = [0; COOKIE_BYTES];
         reply[0] = MessageType::Cookie as u8;
-        reply[4..8].copy_from_slice(&u32_at(message, 4).to_le_bytes());
+        write_index(&mut reply, RECEIVER_AT, u32_at(message, SENDER_AT));
         reply[cookie::NONCE].copy_from_slice(&nonce);
         reply[cookie::COOKIE].copy_from_slice(&sealed);
         reply
@@ -130,13 +136,13 @@ impl CookieChecker {
 
 /// Computes the cookie for a source address and port.
 fn make_cookie(secret: &Secret, from: SocketAddr) -> [u8; MAC_BYTES] {
-    let mut place = [0; 18];
+    let mut source = [0; 18];
     match from.ip() {
-        IpAddr::V4(ip) => place[..4].copy_from_slice(&ip.octets()),
-        IpAddr::V6(ip) => place[..16].copy_from_slice(&ip.octets()),
+        IpAddr::V4(ip) => source[..4].copy_from_slice(&ip.octets()),
+        IpAddr::V6(ip) => source[..16].copy_from_slice(&ip.octets()),
     }
-    place[16..].copy_from_slice(&from.port().to_be_bytes());
-    mac(&**secret, &place)
+    source[16..].copy_from_slice(&from.port().to_be_bytes());
+    mac(&**secret, &source)
 }
 
 /// Adds the MACs to handshake messages for one peer, and stores that peer's cookie.
@@ -164,8 +170,9 @@ impl CookieGenerator {
         let mac1 = mac(&self.keys.mac1, &message[..mac1_at]);
         message[mac1_at..mac2_at].copy_from_slice(&mac1);
         self.last_mac1 = Some(mac1);
-        let is_good = |since: Duration| now < since + COOKIE_REFRESH_TIME - COOKIE_LATENCY;
-        if let Some((cookie, _)) = self.cookie.filter(|(_, since)| is_good(*since)) {
+
+        let is_fresh = |since: Duration| now < since + COOKIE_REFRESH_TIME - COOKIE_LATENCY;
+        if let Some((cookie, _)) = self.cookie.filter(|(_, since)| is_fresh(*since)) {
             let mac2 = mac(&cookie, &message[..mac2_at]);
             message[mac2_at..].copy_from_slice(&mac2);
         }

@@ -32,8 +32,8 @@ pub(crate) fn mac(key: &[u8], message: &[u8]) -> [u8; MAC_BYTES] {
 }
 
 /// Compares two byte strings in constant time.
-pub(crate) fn constant_time_eq(one: &[u8], other: &[u8]) -> bool {
-    one.ct_eq(other).into()
+pub(crate) fn constant_time_eq(left: &[u8], right: &[u8]) -> bool {
+    left.ct_eq(right).into()
 }
 
 fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> Secret {

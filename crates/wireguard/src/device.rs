@@ -21,7 +21,7 @@ use crate::crypto::hash;
 use crate::inbound::LookupTables;
 use crate::keys::{PrivateKey, PublicKey, to_hex};
 use crate::limiter::RateLimiter;
-use crate::message::{MessageType, message_type, u32_at};
+use crate::message::{MessageType, RECEIVER_AT, RESPONSE_RECEIVER_AT, message_type, u32_at};
 use crate::noise::DecryptedInitiation;
 use crate::output::{Now, Output};
 use crate::peer::Peer;
@@ -154,6 +154,7 @@ impl Device {
         if self.is_up == is_up {
             return;
         }
+
         self.is_up = is_up;
         let all: Vec<PublicKey> = self.peers.keys().copied().collect();
         for key in all {
@@ -201,6 +202,7 @@ impl Device {
         let Some(peer) = self.peers.get_mut(&key) else {
             return;
         };
+
         act(peer, &mut self.context);
         loop {
             let due = peer.next_deadline();
@@ -213,7 +215,7 @@ impl Device {
             // A data thread may have started a timer between these two steps without sending an event.
             if peer
                 .next_deadline()
-                .is_none_or(|now| due.is_some_and(|due| due <= now))
+                .is_none_or(|latest| due.is_some_and(|due| due <= latest))
             {
                 return;
             }
@@ -227,7 +229,7 @@ impl Device {
                 self.handle_initiation(from, datagram, now);
             }
             Some(MessageType::Response) if self.admits(from, datagram, is_busy, now) => {
-                if let Some(key) = self.pending_peer(u32_at(datagram, 8)) {
+                if let Some(key) = self.pending_peer(u32_at(datagram, RESPONSE_RECEIVER_AT)) {
                     self.with_peer(key, |peer, context| {
                         peer.handle_response(context, datagram, from, now)
                     });
@@ -235,7 +237,7 @@ impl Device {
             }
             Some(MessageType::Cookie) => {
                 // A cookie reply does not update the endpoint. It may answer our initiation or our response.
-                let index = u32_at(datagram, 4);
+                let index = u32_at(datagram, RECEIVER_AT);
                 let peer = self
                     .pending_peer(index)
                     .or_else(|| self.context.lookup_tables.peer(index));
@@ -257,6 +259,7 @@ impl Device {
         let Some(checker) = &mut self.cookie_checker else {
             return false;
         };
+
         match checker.check_macs(message, from.address, now.uptime) {
             MacCheck::Invalid => false,
             _ if !is_busy => true,
@@ -286,12 +289,14 @@ impl Device {
         let Some(opened) = us.and_then(|us| DecryptedInitiation::decrypt(us, message)) else {
             return;
         };
+
         let key = opened.peer;
         let peer = self.peers.get(&key);
         let Some(initiation) = peer.and_then(|peer| opened.verify(peer.static_static.as_deref()?))
         else {
             return;
         };
+
         self.with_peer(key, |peer, context| {
             peer.handle_initiation(context, initiation, from, now)
         });
@@ -304,11 +309,15 @@ impl Device {
         }
         if settings.replace_peers {
             let all: Vec<PublicKey> = self.peers.keys().copied().collect();
-            all.into_iter().for_each(|key| self.remove(key));
+            for key in all {
+                self.remove(key);
+            }
         }
+
         for peer in settings.peers {
             self.apply_peer(peer, now);
         }
+
         let routes = self.allowed_ips.iter();
         let routes = routes.filter_map(|(prefix, key)| Some((*prefix, self.shared_peer(key)?)));
         self.context
@@ -322,6 +331,7 @@ impl Device {
         if us == before.map(|before| before.public()) {
             return;
         }
+
         if let Some(us) = us {
             self.remove(us);
         }
@@ -337,8 +347,8 @@ impl Device {
     fn remove(&mut self, key: PublicKey) {
         self.disallow_all(key);
         if let Some(peer) = self.peers.remove(&key) {
-            if let Some(look) = peer.next_timer {
-                self.timers.remove(&(look, key));
+            if let Some(deadline) = peer.next_timer {
+                self.timers.remove(&(deadline, key));
             }
             peer.close(&mut self.context);
         }
@@ -375,11 +385,13 @@ impl Device {
         if settings.remove {
             return self.remove(key);
         }
+
         let us = self.context.private_key.as_ref();
         let is_known = self.peers.contains_key(&key);
         if us.is_some_and(|us| us.public() == key) || settings.update_only && !is_known {
             return;
         }
+
         if !is_known {
             let static_static = us.and_then(|us| us.diffie_hellman(&key));
             self.peers.insert(key, Peer::new(key, static_static));
@@ -387,6 +399,7 @@ impl Device {
         if settings.replace_allowed_ips {
             self.disallow_all(key);
         }
+
         for (prefix, is_allowed) in settings.allowed_ips {
             if is_allowed {
                 self.allow(key, prefix);
@@ -394,6 +407,7 @@ impl Device {
                 self.disallow(key, prefix);
             }
         }
+
         let is_up = self.is_up;
         self.with_peer(key, |peer, context| {
             if let Some(preshared) = settings.preshared {
@@ -406,9 +420,9 @@ impl Device {
                 peer.send_staged(context);
             }
             if let Some(keepalive) = settings.keepalive {
-                let was_kept = peer.keepalive.is_some();
+                let had_keepalive = peer.keepalive.is_some();
                 peer.keepalive = (!keepalive.is_zero()).then_some(keepalive);
-                if is_up && !was_kept && peer.keepalive.is_some() {
+                if is_up && !had_keepalive && peer.keepalive.is_some() {
                     peer.send_keepalive(context, now);
                 }
             }
@@ -425,6 +439,7 @@ impl Device {
             text.push_str(&to_hex(&identity.expose_bytes()));
             text.push('\n');
         }
+
         let _ = writeln!(text, "listen_port={port}");
         if mark != 0 {
             let _ = writeln!(text, "fwmark={mark}");
@@ -447,6 +462,7 @@ fn describe_peer(text: &mut String, key: &PublicKey, peer: &Peer) {
     if let Some(endpoint) = peer.shared.endpoint() {
         let _ = writeln!(text, "endpoint={}", endpoint.address);
     }
+
     let last_handshake = peer.last_handshake.unwrap_or_default();
     let (sent, received) = peer.shared.transfer_bytes();
     let keepalive = peer.keepalive.unwrap_or_default().as_secs();

@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::allowed_ips::AllowedIps;
 use crate::keys::PublicKey;
 use crate::limits::REKEY_WHEN_RECEIVING;
-use crate::message::u32_at;
+use crate::message::{RECEIVER_AT, u32_at};
 use crate::packet::IpHeader;
 use crate::session::{ReceiveError, Session};
 use crate::shared_peer::{Endpoint, Event, EventSink, SharedPeer};
@@ -44,12 +44,12 @@ impl LookupTables {
 
     /// Replaces the table of allowed IPs. Data threads see it from their next lookup of the table on.
     pub(crate) fn set_allowed_ips(&self, routes: AllowedIps<Arc<SharedPeer>>) {
-        let mut place = self
+        let mut guard = self
             .allowed_ips
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        let before = std::mem::replace(&mut *place, Arc::new(routes));
-        drop(place);
+        let before = std::mem::replace(&mut *guard, Arc::new(routes));
+        drop(guard);
         drop(before);
     }
 
@@ -124,7 +124,7 @@ impl Inbound {
         now: Duration,
         sink: &mut impl EventSink,
     ) -> Result<Option<Range<usize>>, ReceiveError> {
-        let index = u32_at(message, 4);
+        let index = u32_at(message, RECEIVER_AT);
         let is_same = |current: &Current| current.index == index && current.from == from;
         if !self.current.as_ref().is_some_and(is_same) {
             self.flush(now, sink);
@@ -137,16 +137,19 @@ impl Inbound {
                 bytes: 0,
             });
         }
+
         let current = self.current.as_mut().ok_or(ReceiveError::NoSession)?;
         let IndexEntry { session, peer } = &current.entry;
         if !session.is_alive(now) {
             return Err(ReceiveError::NoSession);
         }
+
         let packet = session.open(message)?;
         if current.bytes == 0 {
             let is_newest = session.is_newest(message);
             roam_and_confirm(table, &current.entry, from, is_newest, sink);
         }
+
         current.bytes += message.len();
         peer.record_authenticated(!packet.is_empty(), now, sink);
         if packet.is_empty() {

@@ -20,11 +20,11 @@ impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const LETTERS: &[u8; 64] =
             b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
-        for three in self.0.chunks(3) {
+        for group in self.0.chunks(3) {
             let mut bytes = [0; 4];
-            bytes[1..=three.len()].copy_from_slice(three);
+            bytes[1..=group.len()].copy_from_slice(group);
             let bits = u32::from_be_bytes(bytes);
-            for at in 0..=three.len() {
+            for at in 0..=group.len() {
                 let letter = bits >> (18 - 6 * at) & 63;
                 write!(f, "{}", char::from(LETTERS[letter as usize]))?;
             }

@@ -35,6 +35,7 @@ impl RateLimiter {
         if self.spent.len() >= ADDRESSES_MAX && !self.spent.contains_key(&from) {
             return false;
         }
+
         let until = self.spent.entry(from).or_default();
         let next = now.max(*until) + PERIOD;
         let is_admitted = next <= now + PERIOD * BURST;

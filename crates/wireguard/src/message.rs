@@ -20,6 +20,17 @@ pub const DATA_HEADER_BYTES: usize = 16;
 /// The length of a keepalive, which is a data message without a packet, in bytes.
 pub const KEEPALIVE_BYTES: usize = DATA_HEADER_BYTES + 16;
 
+/// The offset of the sender index in an initiation or a response.
+pub(crate) const SENDER_AT: usize = 4;
+/// The offset of the receiver index in a response.
+pub(crate) const RESPONSE_RECEIVER_AT: usize = 8;
+/// The offset of the receiver index in a cookie reply or a data message.
+pub(crate) const RECEIVER_AT: usize = 4;
+/// The offset of the counter in a data message.
+pub(crate) const COUNTER_AT: usize = 8;
+/// The length of a sender or receiver index, in bytes.
+const INDEX_BYTES: usize = 4;
+
 /// The type of a WireGuard message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MessageType {
@@ -79,6 +90,11 @@ pub fn message_type(datagram: &[u8]) -> Option<MessageType> {
 #[inline]
 pub(crate) fn u32_at(message: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(array_at(message, at))
+}
+
+/// Writes a sender or receiver index at offset `at`. Panics if the message is too short.
+pub(crate) fn write_index(message: &mut [u8], at: usize, index: u32) {
+    message[at..at + INDEX_BYTES].copy_from_slice(&index.to_le_bytes());
 }
 
 /// Copies `N` bytes from offset `at`. Panics if the message is too short.

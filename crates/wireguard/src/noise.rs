@@ -16,7 +16,8 @@ use zeroize::Zeroizing;
 use crate::crypto::{hash, kdf, open, seal};
 use crate::keys::{PresharedKey, PrivateKey, PublicKey, Secret};
 use crate::message::{
-    INITIATION_BYTES, MessageType, RESPONSE_BYTES, array_at, initiation, response, u32_at,
+    INITIATION_BYTES, MessageType, RESPONSE_BYTES, RESPONSE_RECEIVER_AT, SENDER_AT, array_at,
+    initiation, response, u32_at, write_index,
 };
 use crate::timestamp::Timestamp;
 
@@ -68,16 +69,16 @@ impl SymmetricState {
 
     /// Mixes in the pre-shared key (Noise's `MixKeyAndHash`), and returns a single-use encryption key.
     fn mix_preshared(&mut self, preshared: &PresharedKey) -> Secret {
-        let [chain, heard, key] = kdf(&self.chain, &**preshared.0);
+        let [chain, hash_input, key] = kdf(&self.chain, &**preshared.0);
         self.chain = chain;
-        self.mix_hash(&*heard);
+        self.mix_hash(&*hash_input);
         key
     }
 
     /// Encrypts a field in place, followed by its tag (Noise's `EncryptAndHash`).
-    fn seal(&mut self, key: &Secret, place: &mut [u8]) {
-        seal(key, place, &self.hash);
-        self.mix_hash(place);
+    fn seal(&mut self, key: &Secret, field: &mut [u8]) {
+        seal(key, field, &self.hash);
+        self.mix_hash(field);
     }
 
     fn open<const N: usize>(&mut self, key: &Secret, sealed: &[u8]) -> Option<[u8; N]> {
@@ -114,20 +115,24 @@ pub(crate) fn create_initiation(
 ) -> Option<(SentInitiation, [u8; INITIATION_BYTES])> {
     let mut message = [0; INITIATION_BYTES];
     message[0] = MessageType::Initiation as u8;
-    message[4..8].copy_from_slice(&sender.to_le_bytes());
+    write_index(&mut message, SENDER_AT, sender);
+
     let ephemeral = new_ephemeral(rng);
     let mut state = SymmetricState::new(peer);
     message[initiation::EPHEMERAL].copy_from_slice(&ephemeral.public().0);
     state.mix_key(&ephemeral.public().0);
     state.mix_hash(&ephemeral.public().0);
+
     let key = state.mix_for_key(&*ephemeral.diffie_hellman(peer)?);
-    let place = &mut message[initiation::STATIC];
-    place[..32].copy_from_slice(&us.public().0);
-    state.seal(&key, place);
+    let field = &mut message[initiation::STATIC];
+    field[..32].copy_from_slice(&us.public().0);
+    state.seal(&key, field);
+
     let key = state.mix_for_key(&**static_static);
-    let place = &mut message[initiation::TIMESTAMP];
-    place[..12].copy_from_slice(&now);
-    state.seal(&key, place);
+    let field = &mut message[initiation::TIMESTAMP];
+    field[..12].copy_from_slice(&now);
+    state.seal(&key, field);
+
     let pending = SentInitiation { state, ephemeral };
     Some((pending, message))
 }
@@ -147,8 +152,10 @@ impl SentInitiation {
         state.mix_key(&theirs.0);
         state.mix_key(&*self.ephemeral.diffie_hellman(&theirs)?);
         state.mix_key(&*us.diffie_hellman(&theirs)?);
+
         let key = state.mix_preshared(preshared);
         state.open::<0>(&key, &message[response::EMPTY])?;
+
         let [send, receive] = state.split();
         Some(SessionKeys { send, receive })
     }
@@ -180,13 +187,14 @@ impl DecryptedInitiation {
         let mut state = SymmetricState::new(&us.public());
         state.mix_key(&ephemeral.0);
         state.mix_hash(&ephemeral.0);
+
         let key = state.mix_for_key(&*us.diffie_hellman(&ephemeral)?);
         let peer = PublicKey(state.open(&key, &message[initiation::STATIC])?);
         Some(Self {
             state,
             ephemeral,
             peer,
-            sender: u32_at(message, 4),
+            sender: u32_at(message, SENDER_AT),
             timestamp: array_at(message, initiation::TIMESTAMP.start),
         })
     }
@@ -222,18 +230,22 @@ impl VerifiedInitiation {
             sender: receiver,
             ..
         } = self.opened;
+
         let mut message = [0; RESPONSE_BYTES];
         message[0] = MessageType::Response as u8;
-        message[4..8].copy_from_slice(&sender.to_le_bytes());
-        message[8..12].copy_from_slice(&receiver.to_le_bytes());
+        write_index(&mut message, SENDER_AT, sender);
+        write_index(&mut message, RESPONSE_RECEIVER_AT, receiver);
+
         let ephemeral = new_ephemeral(rng);
         message[response::EPHEMERAL].copy_from_slice(&ephemeral.public().0);
         state.mix_hash(&ephemeral.public().0);
         state.mix_key(&ephemeral.public().0);
         state.mix_key(&*ephemeral.diffie_hellman(&theirs)?);
         state.mix_key(&*ephemeral.diffie_hellman(&peer)?);
+
         let key = state.mix_preshared(preshared);
         state.seal(&key, &mut message[response::EMPTY]);
+
         let [receive, send] = state.split();
         Some((SessionKeys { send, receive }, message))
     }

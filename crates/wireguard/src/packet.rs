@@ -11,6 +11,18 @@ const ECT_1: u8 = 1;
 /// "Congestion experienced".
 const CE: u8 = 3;
 
+/// The lengths of the IP headers without options or extension headers, in bytes.
+const IPV4_HEADER_BYTES: usize = 20;
+const IPV6_HEADER_BYTES: usize = 40;
+/// The offsets of the fields in an IPv4 header.
+const IPV4_TOTAL_LENGTH_AT: usize = 2;
+const IPV4_SOURCE_AT: usize = 12;
+const IPV4_DESTINATION_AT: usize = 16;
+/// The offsets of the fields in an IPv6 header.
+const IPV6_PAYLOAD_LENGTH_AT: usize = 4;
+const IPV6_SOURCE_AT: usize = 8;
+const IPV6_DESTINATION_AT: usize = 24;
+
 /// The fields of an IPv4 or IPv6 header that WireGuard needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct IpHeader {
@@ -28,23 +40,30 @@ impl IpHeader {
     pub fn parse(packet: &[u8]) -> Option<Self> {
         let be16 = |at: usize| usize::from(u16::from_be_bytes([packet[at], packet[at + 1]]));
         let (source, destination, bytes) = match packet.first()? >> 4 {
-            4 if packet.len() >= 20 => {
+            4 if packet.len() >= IPV4_HEADER_BYTES => {
                 let ip = |at: usize| -> IpAddr {
                     let ip: [u8; 4] = crate::message::array_at(packet, at);
                     Ipv4Addr::from(ip).into()
                 };
-                (ip(12), ip(16), be16(2))
+                let bytes = be16(IPV4_TOTAL_LENGTH_AT);
+                (ip(IPV4_SOURCE_AT), ip(IPV4_DESTINATION_AT), bytes)
             }
-            6 if packet.len() >= 40 => {
+            6 if packet.len() >= IPV6_HEADER_BYTES => {
                 let ip = |at: usize| -> IpAddr {
                     let ip: [u8; 16] = crate::message::array_at(packet, at);
                     Ipv6Addr::from(ip).into()
                 };
-                (ip(8), ip(24), be16(4) + 40)
+                let bytes = be16(IPV6_PAYLOAD_LENGTH_AT) + IPV6_HEADER_BYTES;
+                (ip(IPV6_SOURCE_AT), ip(IPV6_DESTINATION_AT), bytes)
             }
             _ => return None,
         };
-        let minimum = if source.is_ipv4() { 20 } else { 40 };
+
+        let minimum = if source.is_ipv4() {
+            IPV4_HEADER_BYTES
+        } else {
+            IPV6_HEADER_BYTES
+        };
         (minimum..=packet.len()).contains(&bytes).then_some(Self {
             source,
             destination,
@@ -68,18 +87,21 @@ pub fn ecn_bits(packet: &[u8]) -> u8 {
 /// paths mark every packet.
 #[inline]
 pub fn decapsulate_ecn(packet: &mut [u8], outside: u8) {
-    let told = match (ecn_bits(packet), outside & ECN_MASK) {
+    let ecn = match (ecn_bits(packet), outside & ECN_MASK) {
         (ECT_0 | ECT_1, CE) => CE,
         // Some networks signal mild congestion with ECT(1).
         (ECT_0, ECT_1) => ECT_1,
         _ => return,
     };
+
     if packet[0] >> 4 == 6 {
-        packet[1] = packet[1] & !(ECN_MASK << 4) | told << 4;
+        packet[1] = packet[1] & !(ECN_MASK << 4) | ecn << 4;
         return;
     }
+
     let before = packet[1];
-    packet[1] = before & !ECN_MASK | told;
+    packet[1] = before & !ECN_MASK | ecn;
+
     // RFC 1624, equation 3.
     let sum = u32::from(!u16::from_be_bytes([packet[10], packet[11]]))
         + u32::from(!u16::from(before))

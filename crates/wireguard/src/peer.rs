@@ -21,7 +21,7 @@ use crate::cookie::CookieGenerator;
 use crate::inbound::IndexEntry;
 use crate::keys::{PresharedKey, PublicKey, Secret};
 use crate::limits::{INITIATION_INTERVAL_MIN, REKEY_TIMEOUT, RETRIES_MAX, WIPE_AFTER};
-use crate::message::{INITIATION_BYTES, u32_at};
+use crate::message::{INITIATION_BYTES, SENDER_AT, u32_at};
 use crate::noise::{SentInitiation, VerifiedInitiation, create_initiation};
 use crate::output::{Notice, Now, Output};
 use crate::session::Session;
@@ -133,16 +133,19 @@ impl Peer {
     pub(crate) fn resume(&mut self, context: &DeviceContext, snapshot: PeerSnapshot, now: Now) {
         let PeerSnapshot {
             endpoint,
-            last_timestamp: latest,
+            last_timestamp,
             last_handshake,
             mut sessions,
         } = snapshot;
-        (self.last_timestamp, self.last_handshake) = (latest, last_handshake);
+        self.last_timestamp = last_timestamp;
+        self.last_handshake = last_handshake;
         self.shared.set_endpoint(endpoint);
-        sessions
-            .iter()
-            .for_each(|session| self.publish(context, session));
+        for session in &sessions {
+            self.publish(context, session);
+        }
+
         self.wipe_at = (!sessions.is_empty()).then(|| now.uptime + WIPE_AFTER);
+
         self.next = sessions.pop_if(|session| !session.is_confirmed());
         self.current = sessions.pop();
         self.previous = sessions.into();
@@ -176,6 +179,7 @@ impl Peer {
         if is_due(self.wipe_at) {
             self.zero_keys(context);
         }
+
         if is_due(self.retry_at) {
             self.retry(context, now);
         }
@@ -186,6 +190,7 @@ impl Peer {
             self.shared.cancel_new_handshake();
             self.begin_handshake(context, now);
         }
+
         if is_due(keepalive) || is_due(self.keepalive_due()) {
             self.send_keepalive(context, now);
         }
@@ -221,17 +226,19 @@ impl Peer {
     /// Starts a handshake, however recent the last one is.
     pub(crate) fn force_handshake(&mut self, context: &mut DeviceContext, now: Now) {
         self.promote_next(context, now);
-        (self.retries, self.initiation_sent_at) = (0, None);
+        self.retries = 0;
+        self.initiation_sent_at = None;
         self.send_initiation(context, now);
     }
 
     fn send_initiation(&mut self, context: &mut DeviceContext, now: Now) {
         if self
             .initiation_sent_at
-            .is_some_and(|begun| now.uptime < begun + REKEY_TIMEOUT)
+            .is_some_and(|sent_at| now.uptime < sent_at + REKEY_TIMEOUT)
         {
             return;
         }
+
         let (Some(us), Some(static_static)) = (context.private_key.clone(), &self.static_static)
         else {
             return;
@@ -239,23 +246,27 @@ impl Peer {
         let Some(endpoint) = self.shared.endpoint() else {
             return context.push_notice(Notice::NoEndpoint(self.key));
         };
+
         let index = context.new_index();
-        let (time, back) = self.times.next(now.unix);
+        let (time, clock_set_back) = self.times.next(now.unix);
         let peer = (&self.key, &**static_static);
         let Some((pending, mut message)) =
             create_initiation(&us, peer, index, time, &mut context.rng)
         else {
             return;
         };
-        if let Some(by) = back {
+        if let Some(by) = clock_set_back {
             context.push_notice(Notice::ClockSetBack(by));
         }
+
         self.cookie_generator.add_macs(&mut message, now.uptime);
         context.ratchet_rng();
+
         self.drop_pending(context);
         context.handshakes.insert(index, self.key);
         self.pending = Some((index, Box::new(pending)));
         self.initiation_sent_at = Some(now.uptime);
+
         self.draw_jitter(context);
         self.retry_at = Some(now.uptime + REKEY_TIMEOUT + self.jitter);
         self.send(context, endpoint, message.to_vec(), now);
@@ -306,27 +317,34 @@ impl Peer {
             }
             return;
         }
+
         if self
             .initiation_accepted_at
-            .is_some_and(|taken| now.uptime < taken + INITIATION_INTERVAL_MIN)
+            .is_some_and(|accepted_at| now.uptime < accepted_at + INITIATION_INTERVAL_MIN)
         {
             return;
         }
+
         self.promote_next(context, now);
         self.last_timestamp = initiation.timestamp;
         self.initiation_accepted_at = Some(now.uptime);
-        let (index, remote) = (context.new_index(), initiation.remote_index());
+
+        let index = context.new_index();
+        let remote = initiation.remote_index();
         let answer = initiation.create_response(&self.preshared, index, &mut context.rng);
         let Some((keys, mut message)) = answer else {
             return;
         };
+
         context.ratchet_rng();
         self.draw_jitter(context);
         self.cookie_generator.add_macs(&mut message, now.uptime);
+
         self.shared.set_endpoint(Some(from));
         self.shared
             .record_authenticated(false, now.uptime, &mut |_| false);
         self.shared.record_received(INITIATION_BYTES, now.uptime);
+
         let session = Arc::new(Session::new(&keys, (index, remote), false, now.uptime));
         self.publish(context, &session);
         context.remove_sessions(self.next.replace(session));
@@ -348,22 +366,33 @@ impl Peer {
         let Some(keys) = pending.consume_response(us, &self.preshared, message) else {
             return;
         };
-        let session = Session::new(&keys, (*index, u32_at(message, 4)), true, now.uptime);
+
+        let session = Session::new(
+            &keys,
+            (*index, u32_at(message, SENDER_AT)),
+            true,
+            now.uptime,
+        );
         self.promote_next(context, now);
         self.drop_pending(context);
         let session = Arc::new(session);
         self.publish(context, &session);
-        let (next, current) = (self.next.take(), self.current.replace(Arc::clone(&session)));
+
+        let next = self.next.take();
+        let current = self.current.replace(Arc::clone(&session));
         // It must not become the sending session: the peer used it before it knew of the new one.
         if let Some(next) = &next {
             next.confirm();
         }
+
         self.keep_previous(context, current.into_iter().chain(next), now);
+
         self.shared.set_endpoint(Some(from));
         self.shared.set_session(Some(session));
         self.shared
             .record_authenticated(false, now.uptime, &mut |_| false);
         self.shared.record_received(message.len(), now.uptime);
+
         self.retries = 0;
         self.retry_at = None;
         self.wipe_at = Some(now.uptime + WIPE_AFTER);
@@ -439,11 +468,13 @@ impl Peer {
         self.retry_at = None;
         self.wipe_at = None;
         self.initiation_sent_at = None;
+
         self.shared.set_session(None);
         self.shared.clear_handshake_request();
         // Earlier traffic must not trigger a timer.
         self.shared.cancel_keepalive();
         self.shared.cancel_new_handshake();
+
         context.remove_sessions(self.next.take().into_iter().chain(self.current.take()));
         context.remove_sessions(std::mem::take(&mut self.previous));
     }

@@ -5,7 +5,7 @@ use crate::limits::REJECT_AFTER_MESSAGES;
 /// The size of the replay window: how far a message counter may lag behind the highest one received. It is eight times
 /// the usual size, because a Weft peer's flows wait in separate queues and overtake each other.
 pub const WINDOW_SIZE: u64 = 65_472;
-/// Words of 64 numbers, one more than the window needs.
+/// The number of 64-bit words in the bitmap, one more than the window needs.
 const WORDS: usize = 1024;
 
 const _: () = assert!(WORDS as u64 * 64 >= WINDOW_SIZE + 64);
@@ -13,7 +13,7 @@ const _: () = assert!(WORDS as u64 * 64 >= WINDOW_SIZE + 64);
 /// A bitmap of the message counters recently received on one session, which detects replays.
 #[derive(Debug, Clone)]
 pub struct ReplayWindow {
-    /// One more than the highest.
+    /// One more than the highest counter received.
     next: u64,
     words: [u64; WORDS],
 }
@@ -64,6 +64,7 @@ impl ReplayWindow {
         if number >= REJECT_AFTER_MESSAGES || number < self.next.saturating_sub(WINDOW_SIZE) {
             return false;
         }
+
         let word = number / 64;
         if number >= self.next {
             let first = self.next.div_ceil(64);
@@ -73,7 +74,9 @@ impl ReplayWindow {
             }
             self.next = number + 1;
         }
-        let (word, bit) = (&mut self.words[word as usize % WORDS], 1 << (number % 64));
+
+        let word = &mut self.words[word as usize % WORDS];
+        let bit = 1 << (number % 64);
         let is_new = *word & bit == 0;
         *word |= bit;
         is_new

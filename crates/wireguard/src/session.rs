@@ -11,7 +11,9 @@ use crate::keys::{KEY_BYTES, Secret};
 use crate::limits::{
     REJECT_AFTER_MESSAGES, REJECT_AFTER_TIME, REKEY_AFTER_MESSAGES, REKEY_AFTER_TIME,
 };
-use crate::message::{DATA_HEADER_BYTES, KEEPALIVE_BYTES, MessageType, array_at};
+use crate::message::{
+    COUNTER_AT, DATA_HEADER_BYTES, KEEPALIVE_BYTES, MessageType, RECEIVER_AT, array_at,
+};
 use crate::noise::SessionKeys;
 use crate::replay::ReplayWindow;
 
@@ -127,7 +129,8 @@ impl Session {
     /// Recreates a session that another process handed over.
     pub fn from_snapshot(snapshot: &SessionSnapshot<'_>) -> Self {
         let [send, receive] = snapshot.keys.map(|key| Secret::new(*key));
-        let ((is_initiator, is_confirmed), (sent, received)) = (snapshot.flags, snapshot.counters);
+        let (is_initiator, is_confirmed) = snapshot.flags;
+        let (sent, received) = snapshot.counters;
         Self {
             next: AtomicU64::new(sent),
             replay: Mutex::new(ReplayWindow::starting_at(received)),
@@ -179,9 +182,9 @@ impl Session {
             return false;
         }
         let (head, rest) = message.split_at_mut(DATA_HEADER_BYTES);
-        head[..4].copy_from_slice(&(MessageType::Data as u32).to_le_bytes());
-        head[4..8].copy_from_slice(&self.remote_index.to_le_bytes());
-        head[8..].copy_from_slice(&number.to_le_bytes());
+        head[..RECEIVER_AT].copy_from_slice(&(MessageType::Data as u32).to_le_bytes());
+        head[RECEIVER_AT..COUNTER_AT].copy_from_slice(&self.remote_index.to_le_bytes());
+        head[COUNTER_AT..].copy_from_slice(&number.to_le_bytes());
         self.seal.seal(nonce(number), rest, &[]);
         true
     }
@@ -195,13 +198,14 @@ impl Session {
     /// Decrypts a data message in place and checks for replay. Returns the byte range of the packet with its padding.
     #[inline]
     pub fn open(&self, message: &mut [u8]) -> Result<Range<usize>, ReceiveError> {
-        let number = u64::from_le_bytes(array_at(message, 8));
+        let number = u64::from_le_bytes(array_at(message, COUNTER_AT));
         if number >= REJECT_AFTER_MESSAGES {
             return Err(ReceiveError::Forged);
         }
         let sealed = &mut message[DATA_HEADER_BYTES..];
         let opened = self.open.open(nonce(number), sealed, &[]);
         let bytes = opened.ok_or(ReceiveError::Forged)?.len();
+
         let mut replay = self.replay.lock().unwrap_or_else(PoisonError::into_inner);
         if !replay.accept(number) {
             return Err(ReceiveError::Replayed);
@@ -212,7 +216,7 @@ impl Session {
     /// Records a decrypted message's counter, and returns whether it is the highest that this function has seen. Only
     /// such a message may update the peer's endpoint (roaming).
     pub(crate) fn is_newest(&self, message: &[u8]) -> bool {
-        let number = u64::from_le_bytes(array_at(message, 8));
+        let number = u64::from_le_bytes(array_at(message, COUNTER_AT));
         self.roaming_counter.fetch_max(number + 1, Relaxed) <= number
     }
 
@@ -258,8 +262,8 @@ mod tests {
     /// The kernel reads the place of a session, to whom all memory is bytes. F36.
     #[test]
     fn nothing_of_its_keys_is_left_where_a_session_was() {
-        let (one, _) = pair();
-        let mut place = vec![one];
+        let (session, _) = pair();
+        let mut place = vec![session];
         let address = place.as_ptr().expose_provenance() as u64;
         let memory = File::open("/proc/self/mem").unwrap();
         let holds = |word: [u8; 4]| {
@@ -279,11 +283,11 @@ mod tests {
 
     #[test]
     fn a_message_that_is_late_does_not_say_where_its_sender_is() {
-        let (one, other) = pair();
-        let mut messages = [0, 1, 2].map(|_| one.keepalive().unwrap());
+        let (sender, receiver) = pair();
+        let mut messages = [0, 1, 2].map(|_| sender.keepalive().unwrap());
         let mut says = |at: usize| {
-            other.open(&mut messages[at]).unwrap();
-            other.is_newest(&messages[at])
+            receiver.open(&mut messages[at]).unwrap();
+            receiver.is_newest(&messages[at])
         };
         assert!(says(0) && says(2) && !says(1));
     }
@@ -291,38 +295,41 @@ mod tests {
     /// F48.
     #[test]
     fn numbers_end_before_they_come_again() {
-        let (one, other) = pair();
+        let (sender, receiver) = pair();
         let now = Duration::from_secs(1);
-        assert!(!one.needs_rekey_on_send(now) && one.is_alive(now));
-        one.advance_counter_to(REKEY_AFTER_MESSAGES);
-        assert!(one.needs_rekey_on_send(now) && one.is_alive(now));
-        one.advance_counter_to(REJECT_AFTER_MESSAGES - 1);
-        let last = one.keepalive();
-        assert_eq!(other.open(&mut last.unwrap()), Ok(16..16));
+        assert!(!sender.needs_rekey_on_send(now) && sender.is_alive(now));
+        sender.advance_counter_to(REKEY_AFTER_MESSAGES);
+        assert!(sender.needs_rekey_on_send(now) && sender.is_alive(now));
+        sender.advance_counter_to(REJECT_AFTER_MESSAGES - 1);
+        let last = sender.keepalive();
+        assert_eq!(receiver.open(&mut last.unwrap()), Ok(16..16));
         for _ in 0..100 {
-            assert!(one.keepalive().is_none() && !one.is_alive(now));
+            assert!(sender.keepalive().is_none() && !sender.is_alive(now));
         }
     }
 
     /// F45.
     #[test]
     fn a_message_is_taken_once_and_only_as_it_was_sent() {
-        let (one, other) = pair();
+        let (sender, receiver) = pair();
         let mut message = vec![7; 16 + 32 + 16];
-        assert!(one.seal(&mut message));
+        assert!(sender.seal(&mut message));
         for at in 8..message.len() {
             let mut forged = message.clone();
             forged[at] ^= 1;
             assert_eq!(
-                other.open(&mut forged),
+                receiver.open(&mut forged),
                 Err(ReceiveError::Forged),
                 "byte {at}"
             );
         }
         let again = message.clone();
-        assert_eq!(other.open(&mut message), Ok(16..48));
+        assert_eq!(receiver.open(&mut message), Ok(16..48));
         assert_eq!(message[16..48], [7; 32]);
-        assert_eq!(other.open(&mut again.clone()), Err(ReceiveError::Replayed));
+        assert_eq!(
+            receiver.open(&mut again.clone()),
+            Err(ReceiveError::Replayed)
+        );
     }
 
     #[test]

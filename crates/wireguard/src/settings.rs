@@ -147,15 +147,15 @@ impl PeerSettings {
     }
 }
 
-fn put<T>(place: &mut Option<T>, value: Option<T>) -> bool {
-    let is_right = value.is_some();
-    *place = value;
-    is_right
+fn put<T>(setting: &mut Option<T>, value: Option<T>) -> bool {
+    let is_valid = value.is_some();
+    *setting = value;
+    is_valid
 }
 
-fn flag(place: &mut bool, value: &str) -> bool {
-    *place = value == "true";
-    *place
+fn flag(setting: &mut bool, value: &str) -> bool {
+    *setting = value == "true";
+    *setting
 }
 
 /// Parses a decimal number, or a hexadecimal one after `0x`.
@@ -212,10 +212,10 @@ mod tests {
         );
         let settings = Settings::parse(&text).expect("right");
         assert_eq!((settings.listen_port, settings.fwmark), (Some(5), Some(16)));
-        let [one, two] = &settings.peers[..] else {
+        let [kept, removed] = &settings.peers[..] else {
             panic!("two peers");
         };
-        assert!(!one.remove && one.allowed_ips[0].1);
-        assert!(two.remove && !two.allowed_ips[0].1);
+        assert!(!kept.remove && kept.allowed_ips[0].1);
+        assert!(removed.remove && !removed.allowed_ips[0].1);
     }
 }

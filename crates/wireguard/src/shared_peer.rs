@@ -154,7 +154,8 @@ impl SharedPeer {
         {
             self.request_handshake(since, sink);
         }
-        let (session, endpoint) = (session?, self.endpoint()?);
+        let session = session?;
+        let endpoint = self.endpoint()?;
         Some(SendPath { session, endpoint })
     }
 
@@ -229,16 +230,20 @@ impl SharedPeer {
 
     /// Makes the control half wake by `due`. Returns `false` if the event for that was dropped.
     fn arm_timer(&self, due: Duration, sink: &mut impl EventSink) -> bool {
-        if self.next_timer.get().is_some_and(|look| look <= due) {
+        if self
+            .next_timer
+            .get()
+            .is_some_and(|deadline| deadline <= due)
+        {
             return true;
         }
         // Set this before sending the event, because the control half overwrites it in response.
         self.next_timer.set(Some(due));
-        let is_told = sink(Event::TimerChanged(self.public_key));
-        if !is_told {
+        let is_delivered = sink(Event::TimerChanged(self.public_key));
+        if !is_delivered {
             self.next_timer.set(None);
         }
-        is_told
+        is_delivered
     }
 
     /// Returns whether the peer has an endpoint and a usable session.
@@ -254,20 +259,20 @@ impl SharedPeer {
 
     /// Replaces the peer's endpoint.
     pub(crate) fn set_endpoint(&self, endpoint: Option<Endpoint>) {
-        let mut place = self
+        let mut guard = self
             .endpoint
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        *place = endpoint;
+        *guard = endpoint;
     }
 
     /// Forgets the local source address, which the host may no longer have.
     pub(crate) fn clear_source_address(&self) {
-        let mut place = self
+        let mut guard = self
             .endpoint
             .write()
             .unwrap_or_else(PoisonError::into_inner);
-        if let Some(endpoint) = &mut *place {
+        if let Some(endpoint) = &mut *guard {
             endpoint.local = None;
         }
     }
@@ -321,8 +326,8 @@ impl SharedPeer {
 
     /// Publishes when the device will next run this peer's timers, so that data threads wake it only for an earlier
     /// deadline.
-    pub(crate) fn set_next_timer(&self, look: Option<Duration>) {
-        self.next_timer.set(look);
+    pub(crate) fn set_next_timer(&self, deadline: Option<Duration>) {
+        self.next_timer.set(deadline);
     }
 
     /// Returns the bytes sent and received, including WireGuard's own overhead.

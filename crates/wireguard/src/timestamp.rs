@@ -30,11 +30,11 @@ impl TimestampGenerator {
     }
 }
 
-/// Returns by how much the seconds field of `one` is less than that of `other`, or `None` if it is not less. The
+/// Returns by how much the seconds field of `timestamp` is less than that of `other`, or `None` if it is not less. The
 /// nanoseconds are ignored.
-pub(crate) fn earlier_by(one: &Timestamp, other: &Timestamp) -> Option<Duration> {
+pub(crate) fn earlier_by(timestamp: &Timestamp, other: &Timestamp) -> Option<Duration> {
     let secs = |stamp: &Timestamp| u64::from_be_bytes(crate::message::array_at(stamp, 0));
-    let by = secs(other).checked_sub(secs(one))?;
+    let by = secs(other).checked_sub(secs(timestamp))?;
     (by > 0).then(|| Duration::from_secs(by))
 }
 

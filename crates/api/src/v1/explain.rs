@@ -47,7 +47,7 @@ impl FromStr for Port {
         let number = number
             .parse()
             .ok()
-            .filter(|it| *it != 0 && (is_udp || protocol.eq_ignore_ascii_case("tcp")));
+            .filter(|number| *number != 0 && (is_udp || protocol.eq_ignore_ascii_case("tcp")));
         number.map(|number| Self { number, is_udp }).ok_or(EXPECTED)
     }
 }

@@ -16,7 +16,7 @@ fn terms<'a>(stretched: &'a Stretched, seed: &'a [u8; 32]) -> Terms<'a> {
 /// Whether each end is content with the other's confirmation.
 fn confirmed(dialler: &Agreement, acceptor: &Agreement) -> [bool; 2] {
     [(dialler, acceptor), (acceptor, dialler)]
-        .map(|(one, other)| one.confirmed_by(other.confirmation()).is_some())
+        .map(|(own, other)| own.confirmed_by(other.confirmation()).is_some())
 }
 
 /// F28.
@@ -57,12 +57,12 @@ fn every_byte_and_key_is_that_of_a_second_implementation() {
     let (answer, accepted) = accept(theirs, dialler.offer()).unwrap();
     assert_eq!(answer, array(&vector["answer"]));
     let dialled = dialler.finish(&answer).unwrap();
-    for (one, other, name) in [
+    for (sender, receiver, name) in [
         (&dialled, &accepted, "dialler_confirms"),
         (&accepted, &dialled, "acceptor_confirms"),
     ] {
-        assert_eq!(*one.confirmation(), array(&vector[name]));
-        let keys = other.confirmed_by(one.confirmation()).unwrap();
+        assert_eq!(*sender.confirmation(), array(&vector[name]));
+        let keys = receiver.confirmed_by(sender.confirmation()).unwrap();
         assert_eq!(*keys.link.expose_bytes(), array(&vector["link_key"]));
         assert_eq!(*keys.data.expose_bytes(), array(&vector["data_key"]));
     }

@@ -86,12 +86,12 @@ fn both_ends_compute_the_originals_session_key() {
 #[test]
 fn public_keys_of_low_order_are_refused() {
     let ours = KeyPair::from_seed_bytes([7; 32]);
-    let one = {
+    let point_one = {
         let mut key = [0; 32];
         key[0] = 1;
         key
     };
-    for weak in [[0; 32], one] {
+    for weak in [[0; 32], point_one] {
         assert_eq!(
             SessionKey::from_dh(&ours, &weak, b"secret").err(),
             Some(WeakKeyError)
@@ -318,7 +318,7 @@ fn packets_of_ipsec_open_with_a_key_that_we_derive_and_are_as_long_as_we_reckon(
         assert!(
             derived
                 .iter()
-                .any(|of| of["expect"]["key_and_salt"] == *secret)
+                .any(|derivation| derivation["expect"]["key_and_salt"] == *secret)
         );
         let (secret, mut packet) = (bytes(secret), bytes(&vector["input"]["ip_packet"]));
         let packet_bytes = packet.len();

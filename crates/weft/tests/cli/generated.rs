@@ -85,7 +85,7 @@ fn completions_know_every_command_and_flag_and_nothing_hidden() {
             assert!(!script.contains(hidden), "{shell}: {hidden}");
         }
         // Weave Net's `--local` is hidden, and only `flows` has a flag of that name.
-        for line in script.lines().filter(|it| it.contains("--local")) {
+        for line in script.lines().filter(|line| line.contains("--local")) {
             let is_of_flows = line.contains("--suggest") || line.contains("Ask no other host");
             assert!(is_of_flows, "{shell}: {line}");
         }

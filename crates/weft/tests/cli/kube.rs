@@ -93,7 +93,7 @@ fn input_selects_between_a_new_cluster_and_a_replacement() {
         kube("manifest", input)
             .ok()
             .lines()
-            .filter(|it| it.starts_with("kind:"))
+            .filter(|line| line.starts_with("kind:"))
             .count()
     };
     assert_eq!([kinds(""), kinds(&daemon_set("CONN_LIMIT", "5"))], [6, 1]);

@@ -43,7 +43,11 @@ fn who_only_hears_sends_one_keepalive_after_ten_seconds_and_then_both_are_silent
     scene.run(secs(1));
     scene.wire.clear();
     scene.run(mins(1));
-    let sent: Vec<(usize, usize)> = scene.wire.iter().map(|one| (one.from, one.bytes)).collect();
+    let sent: Vec<(usize, usize)> = scene
+        .wire
+        .iter()
+        .map(|datagram| (datagram.from, datagram.bytes))
+        .collect();
     assert_eq!(sent, [(1, KEEPALIVE_BYTES)]);
     assert_eq!(scene.wire[0].at.as_secs(), 10);
     scene.wire.clear();
@@ -61,7 +65,11 @@ fn a_packet_that_is_answered_before_its_batch_ends_is_owed_no_keepalive() {
     assert_eq!(scene.heard(0), [b"answer"]);
     scene.wire.clear();
     scene.run(mins(1));
-    let sent: Vec<(usize, usize)> = scene.wire.iter().map(|one| (one.from, one.bytes)).collect();
+    let sent: Vec<(usize, usize)> = scene
+        .wire
+        .iter()
+        .map(|datagram| (datagram.from, datagram.bytes))
+        .collect();
     assert_eq!(sent, [(0, KEEPALIVE_BYTES)]);
 }
 
@@ -78,8 +86,10 @@ fn two_who_lose_each_other_at_once_begin_anew_after_fifteen_seconds_and_not_at_o
     let begun = scene
         .wire
         .iter()
-        .filter(|one| one.kind == MessageType::Initiation);
-    let waited: Vec<u128> = begun.map(|one| (one.at - secs(20)).as_millis()).collect();
+        .filter(|datagram| datagram.kind == MessageType::Initiation);
+    let waited: Vec<u128> = begun
+        .map(|datagram| (datagram.at - secs(20)).as_millis())
+        .collect();
     assert_eq!(waited.len(), 2);
     assert!(15_000 < waited[0] && waited[0] < waited[1], "{waited:?}");
     assert!(waited[1] <= 15_333, "{waited:?}");
@@ -92,8 +102,8 @@ fn a_stream_one_way_is_answered_every_ten_seconds() {
         scene.say(0, 1, b"news");
         scene.run(secs(1));
     }
-    let keepalives = scene.wire.iter().filter(|one| one.from == 1);
-    let keepalives = keepalives.filter(|one| one.bytes == KEEPALIVE_BYTES);
+    let keepalives = scene.wire.iter().filter(|datagram| datagram.from == 1);
+    let keepalives = keepalives.filter(|datagram| datagram.bytes == KEEPALIVE_BYTES);
     assert_eq!(keepalives.count(), 10);
     assert_eq!(scene.heard(1).len(), 100);
 }
@@ -111,10 +121,13 @@ fn who_began_a_session_makes_a_new_one_after_two_minutes_and_no_packet_is_lost()
     let begun: Vec<&Wire> = scene
         .wire
         .iter()
-        .filter(|one| one.kind == MessageType::Initiation)
+        .filter(|datagram| datagram.kind == MessageType::Initiation)
         .collect();
-    assert!(begun.iter().all(|one| one.from == 0), "who began goes on");
-    let times: Vec<u64> = begun.iter().map(|one| one.at.as_secs()).collect();
+    assert!(
+        begun.iter().all(|datagram| datagram.from == 0),
+        "who began goes on"
+    );
+    let times: Vec<u64> = begun.iter().map(|datagram| datagram.at.as_secs()).collect();
     // The first packet after it is old.
     assert_eq!(times, [0, 121, 242, 363, 484]);
     assert_eq!(REKEY_AFTER_TIME.as_secs(), 120);
@@ -134,8 +147,10 @@ fn who_only_receives_on_its_own_session_renews_it_before_it_ends() {
     let begun = scene
         .wire
         .iter()
-        .filter(|one| one.kind == MessageType::Initiation);
-    let begun: Vec<(usize, u64)> = begun.map(|one| (one.from, one.at.as_secs())).collect();
+        .filter(|datagram| datagram.kind == MessageType::Initiation);
+    let begun: Vec<(usize, u64)> = begun
+        .map(|datagram| (datagram.from, datagram.at.as_secs()))
+        .collect();
     // A keepalive is sent on it now and then, so it is renewed as soon as it is old.
     assert!(begun.iter().all(|(from, _)| *from == 0), "{begun:?}");
     assert_eq!(begun.len(), 4, "{begun:?}");
@@ -150,7 +165,11 @@ fn who_began_a_session_and_sends_nothing_renews_it_fifteen_seconds_before_it_end
     scene.set(1, 0, "persistent_keepalive_interval=1");
     scene.wire.clear();
     scene.run(secs(200));
-    let first = scene.wire.iter().find(|one| one.from == 0).expect("one");
+    let first = scene
+        .wire
+        .iter()
+        .find(|datagram| datagram.from == 0)
+        .expect("one");
     assert_eq!(first.kind, MessageType::Initiation);
     assert!((165..=166).contains(&first.at.as_secs()), "{first:?}");
 }
@@ -166,8 +185,8 @@ fn a_packet_that_arrives_when_its_session_is_three_minutes_old_is_dropped() {
     scene.say(0, 1, b"too late");
     let late = scene.wire.clone();
     scene.run(REJECT_AFTER_TIME - secs(2));
-    for one in late {
-        scene.inject("192.0.2.0:51820", 1, one.message);
+    for datagram in late {
+        scene.inject("192.0.2.0:51820", 1, datagram.message);
         scene.run(secs(2));
     }
     assert_eq!(scene.heard(1), [&b"hello"[..], b"just in time"]);
@@ -185,7 +204,11 @@ fn a_lost_handshake_is_tried_again_every_five_seconds_and_later_when_there_is_so
         scene.run(secs(1));
     }
     scene.run(mins(10));
-    let times: Vec<u64> = scene.wire.iter().map(|one| one.at.as_secs()).collect();
+    let times: Vec<u64> = scene
+        .wire
+        .iter()
+        .map(|datagram| datagram.at.as_secs())
+        .collect();
     assert_eq!(times.len(), 19, "{times:?}");
     assert!(
         times.last().is_some_and(|last| (90..97).contains(last)),
@@ -230,8 +253,10 @@ fn two_who_begin_at_once_hear_each_other_and_both_renew_what_they_began() {
     let begun = scene
         .wire
         .iter()
-        .filter(|one| one.kind == MessageType::Initiation);
-    let begun: Vec<(usize, u64)> = begun.map(|one| (one.from, one.at.as_secs())).collect();
+        .filter(|datagram| datagram.kind == MessageType::Initiation);
+    let begun: Vec<(usize, u64)> = begun
+        .map(|datagram| (datagram.from, datagram.at.as_secs()))
+        .collect();
     assert_eq!(begun[..2], [(0, 0), (1, 0)]);
     assert!(
         (3..=4).contains(&begun.len()) && begun[2].1 > 119,
@@ -272,7 +297,7 @@ fn who_has_just_answered_a_handshake_begins_its_own_only_if_nothing_comes_of_tha
         let begun = scene
             .wire
             .iter()
-            .filter(|one| one.kind == MessageType::Initiation);
+            .filter(|datagram| datagram.kind == MessageType::Initiation);
         assert_eq!(begun.count(), 1 + usize::from(is_caller_gone));
     }
 }
@@ -280,7 +305,7 @@ fn who_has_just_answered_a_handshake_begins_its_own_only_if_nothing_comes_of_tha
 #[test]
 fn who_is_begun_with_meanwhile_does_not_try_again() {
     let mut scene = Scene::pair();
-    scene.fate = |one, _| match (one.from, one.kind) {
+    scene.fate = |datagram, _| match (datagram.from, datagram.kind) {
         (0, MessageType::Initiation) => Fate::Lost,
         _ => Fate::Arrives,
     };
@@ -292,14 +317,14 @@ fn who_is_begun_with_meanwhile_does_not_try_again() {
     let begun = scene
         .wire
         .iter()
-        .filter(|one| one.kind == MessageType::Initiation);
+        .filter(|datagram| datagram.kind == MessageType::Initiation);
     assert_eq!(begun.count(), 2);
 }
 
 #[test]
 fn a_response_that_was_held_back_until_another_session_was_in_use_is_not_taken() {
     let mut scene = Scene::pair();
-    scene.fate = |one, _| match (one.from, one.kind) {
+    scene.fate = |datagram, _| match (datagram.from, datagram.kind) {
         (1, MessageType::Response) => Fate::Lost,
         _ => Fate::Arrives,
     };
@@ -334,8 +359,11 @@ fn either_end_renews_a_session_on_which_it_has_sent_very_many_messages() {
         let begun = scene
             .wire
             .iter()
-            .filter(|one| one.kind == MessageType::Initiation);
-        assert_eq!(begun.map(|one| one.from).collect::<Vec<_>>(), [from]);
+            .filter(|datagram| datagram.kind == MessageType::Initiation);
+        assert_eq!(
+            begun.map(|datagram| datagram.from).collect::<Vec<_>>(),
+            [from]
+        );
         assert_eq!(scene.heard(to).len(), before + 8);
     }
 }
@@ -345,7 +373,7 @@ fn packets_wait_for_a_new_session_when_the_old_one_has_no_number_left() {
     let mut scene = Scene::pair();
     scene.say(0, 1, b"question");
     scene.run(secs(6));
-    scene.fate = |one, _| match (one.from, one.kind) {
+    scene.fate = |datagram, _| match (datagram.from, datagram.kind) {
         (0, MessageType::Initiation) => Fate::Lost,
         _ => Fate::Arrives,
     };
@@ -380,8 +408,8 @@ fn an_allowed_address_belongs_to_the_peer_that_was_given_it_last() {
 #[test]
 fn a_response_that_is_lost_does_no_harm() {
     let mut scene = Scene::pair();
-    scene.fate = |one, now| {
-        let is_first = now < secs(5) && one.kind == MessageType::Response;
+    scene.fate = |datagram, now| {
+        let is_first = now < secs(5) && datagram.kind == MessageType::Response;
         if is_first { Fate::Lost } else { Fate::Arrives }
     };
     scene.say(0, 1, b"question");
@@ -496,8 +524,10 @@ fn messages_that_come_twice_late_or_altered_are_taken_once_or_not_at_all() {
     let mut scene = Scene::pair();
     scene.say(0, 1, b"first");
     scene.run(secs(1));
-    scene.fate = |one, now| match now.as_millis() % 4 {
-        0 => Fate::Late(Duration::from_millis(u64::from(one.bytes as u32) * 7 % 900)),
+    scene.fate = |datagram, now| match now.as_millis() % 4 {
+        0 => Fate::Late(Duration::from_millis(
+            u64::from(datagram.bytes as u32) * 7 % 900,
+        )),
         1 => Fate::Twice,
         2 => Fate::Altered,
         _ => Fate::Arrives,
@@ -546,7 +576,12 @@ fn a_flood_of_handshakes_costs_few_cookies_and_keeps_no_peer_out() {
     }
     // Who does not know us gets no answer, and others as many as there is time for.
     assert_eq!(scene.wire.len(), 1000);
-    assert!(scene.wire.iter().all(|one| one.kind == MessageType::Cookie));
+    assert!(
+        scene
+            .wire
+            .iter()
+            .all(|datagram| datagram.kind == MessageType::Cookie)
+    );
     assert_eq!(scene.sessions()[0], 0);
     scene.say(1, 0, b"please");
     scene.run(secs(12));
@@ -562,7 +597,7 @@ fn only_who_proves_to_be_the_peer_changes_where_it_is() {
     let old: Vec<(usize, Vec<u8>)> = scene
         .wire
         .iter()
-        .map(|one| (1 - one.from, one.message.clone()))
+        .map(|datagram| (1 - datagram.from, datagram.message.clone()))
         .collect();
     assert_eq!(old[0].1.len(), INITIATION_BYTES);
     assert_eq!(old[1].1.len(), RESPONSE_BYTES);
@@ -582,8 +617,8 @@ fn only_who_proves_to_be_the_peer_changes_where_it_is() {
 fn a_cookie_is_taken_from_anywhere_and_does_not_change_where_the_peer_is() {
     let mut scene = Scene::pair();
     scene.is_busy = true;
-    scene.fate = |one, _| {
-        let is_cookie = one.kind == MessageType::Cookie;
+    scene.fate = |datagram, _| {
+        let is_cookie = datagram.kind == MessageType::Cookie;
         if is_cookie { Fate::Lost } else { Fate::Arrives }
     };
     scene.say(0, 1, b"please");
@@ -609,9 +644,12 @@ fn a_way_that_is_to_be_kept_open_is_used_every_so_many_seconds_by_one_side() {
     scene.run(secs(1));
     scene.wire.clear();
     scene.run(secs(100));
-    let keepalives = scene.wire.iter().filter(|one| one.bytes == KEEPALIVE_BYTES);
+    let keepalives = scene
+        .wire
+        .iter()
+        .filter(|datagram| datagram.bytes == KEEPALIVE_BYTES);
     assert!(
-        scene.wire.iter().all(|one| one.from == 0),
+        scene.wire.iter().all(|datagram| datagram.from == 0),
         "{:?}",
         scene.wire
     );

@@ -62,7 +62,9 @@ fn ten_thousand_handshakes_leave_nothing_behind() {
         scene.say(1, 0, b"y");
         scene.run(secs(121));
         let sent = scene.wire.drain(..);
-        handshakes += sent.filter(|one| one.kind == MessageType::Response).count();
+        handshakes += sent
+            .filter(|datagram| datagram.kind == MessageType::Response)
+            .count();
         said += 2;
         heard += scene.take_heard(0) + scene.take_heard(1);
         // A handshake under way, and a time to look at the peer.

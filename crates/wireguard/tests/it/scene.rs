@@ -198,7 +198,7 @@ impl Scene {
     }
 
     pub(crate) fn kinds(&self) -> Vec<MessageType> {
-        self.wire.iter().map(|one| one.kind).collect()
+        self.wire.iter().map(|datagram| datagram.kind).collect()
     }
 
     /// How many sessions each has.
