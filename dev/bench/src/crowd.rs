@@ -171,7 +171,10 @@ impl<'a> Trial<'a> {
         work: impl FnOnce(&mut Self) -> Outcome<Vec<String>>,
     ) -> Outcome<()> {
         self.phase(name, |trial| {
-            let containers = trial.all.iter().map(|it| (&it.container, it.address()));
+            let containers = trial
+                .all
+                .iter()
+                .map(|member| (&member.container, member.address()));
             let containers = Vec::from_iter(containers);
             let broadcasts = Copies::start(&containers, Pattern::Broadcasts, BROADCAST_INTERVAL)?;
             let mut lines = work(trial)?;
@@ -192,15 +195,15 @@ impl<'a> Trial<'a> {
     }
 
     fn links(&self) -> Outcome<String> {
-        let links =
-            self.sample(|it| Ok(count_established(&it.get("/status/connections")?) as f64))?;
+        let links = self
+            .sample(|member| Ok(count_established(&member.get("/status/connections")?) as f64))?;
         Ok(spread("links", &links))
     }
 
     fn memory(&self) -> Outcome<String> {
         Ok(spread(
             "resident memory, MiB",
-            &self.sample(|it| resident_mb(it.pid()))?,
+            &self.sample(|member| resident_mb(member.pid()))?,
         ))
     }
 
@@ -212,7 +215,7 @@ impl<'a> Trial<'a> {
         let routed = self.waiter.routes(&self.all, Stopwatch::start())?;
         Ok(vec![
             format!("all peers routed: {routed} after the last start"),
-            spread("CPU, s", &self.sample(|it| cpu_seconds(it.pid()))?),
+            spread("CPU, s", &self.sample(|member| cpu_seconds(member.pid()))?),
             self.links()?,
         ])
     }
@@ -237,8 +240,8 @@ impl<'a> Trial<'a> {
 
     fn idle(&self) -> Outcome<Vec<String>> {
         sleep(Duration::from_secs(self.options.settle));
-        let cpu = || self.sample(|it| Ok(100.0 * cpu_seconds(it.pid())?));
-        let sent = || self.sample(|it| Ok(underlay::sent_bytes(it.pid())? / 1000.0));
+        let cpu = || self.sample(|member| Ok(100.0 * cpu_seconds(member.pid())?));
+        let sent = || self.sample(|member| Ok(underlay::sent_bytes(member.pid())? / 1000.0));
         let watch = Stopwatch::start();
         let before = (cpu()?, sent()?);
         sleep(Duration::from_secs(self.options.idle));
@@ -286,10 +289,10 @@ impl<'a> Trial<'a> {
     /// Restarts a few hosts, while pairs of other hosts exchange pings.
     fn restart(&self, pairs: &[Pair<'_>]) -> Outcome<Vec<String>> {
         let restarted = Vec::from_iter(self.wefts().skip(1).take(RESTARTS));
-        let is_restarted = |member| restarted.iter().any(|it| std::ptr::eq(*it, member));
+        let is_restarted = |member| restarted.iter().any(|other| std::ptr::eq(*other, member));
         let others = pairs
             .iter()
-            .filter(|pair| !pair.iter().any(|it| is_restarted(*it)));
+            .filter(|pair| !pair.iter().any(|member| is_restarted(*member)));
         let others = Vec::from_iter(others.copied());
         let mut pings = Pings::listen(&others)?;
         others.iter().try_for_each(|pair| pings.start(pair))?;

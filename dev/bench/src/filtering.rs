@@ -123,7 +123,7 @@ impl Pair {
             })
         };
         let idle = (2..CONTAINERS)
-            .map(|it| format!("c{it}"))
+            .map(|number| format!("c{number}"))
             .map(|name| Ok(add(&hosts[0], &name, &name)?.0));
         Ok(Self {
             _idle: idle.chain([Ok(server)]).collect::<Outcome<_>>()?,
@@ -144,7 +144,7 @@ impl Pair {
             .iter_mut()
             .map(pour)
             .collect::<io::Result<Vec<_>>>()
-            .map_err(|it| it.to_string())?;
+            .map_err(|error| error.to_string())?;
         let rate = self.clients[1].within(|| connect_often(&self.server));
         sample.push(rate.map_err(|error| error.to_string())?);
         let time = Stopwatch::start();
@@ -206,7 +206,7 @@ impl Benchmark for Options {
         let mut pairs = (0..HOSTS.len())
             .map(|row| Pair::start(testbed, row))
             .collect::<Outcome<Vec<_>>>()?;
-        let mut table = Table::new(COLUMNS, &HOSTS.map(|it| it.0));
+        let mut table = Table::new(COLUMNS, &HOSTS.map(|host| host.0));
         for _ in 0..self.rounds {
             for (row, pair) in pairs.iter_mut().enumerate() {
                 table.add(row, pair.measure()?);

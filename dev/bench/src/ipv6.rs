@@ -83,7 +83,7 @@ impl Pair {
             let report: serde_json::Value =
                 serde_json::from_str(&said).map_err(|error| error.to_string())?;
             let rate = report["end"]["sum_received"]["bits_per_second"].as_f64();
-            rate.map(|it| it / 1e9).ok_or(said)
+            rate.map(|rate| rate / 1e9).ok_or(said)
         })
     }
 }
@@ -97,7 +97,7 @@ impl Benchmark for Options {
             Pair::start(testbed, "plain", None)?,
             Pair::start(testbed, "encrypted", Some(lab::PASSWORD))?,
         ];
-        let mut table = Table::new(COLUMNS, &FAMILIES.map(|it| it.0));
+        let mut table = Table::new(COLUMNS, &FAMILIES.map(|family| family.0));
         // Round 0 waits for the tunnels, and does not count.
         for round in 0..=self.rounds {
             let mut samples = [Vec::new(), Vec::new()];

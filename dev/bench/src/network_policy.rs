@@ -102,11 +102,11 @@ impl Cluster {
     fn new(selects_all: bool) -> Outcome<Self> {
         let policy = |number: u32| {
             let (namespace, app) = (number % NAMESPACES, number / NAMESPACES);
-            let of = |app: u32| json!({"matchLabels": {"app": format!("app{}", app % APPS)}});
+            let selector = |app: u32| json!({"matchLabels": {"app": format!("app{}", app % APPS)}});
             let team = json!({"matchLabels": {"team": format!("team{}", namespace / 10)}});
-            let from = json!([{"podSelector": of(app + 1)}, {"namespaceSelector": team, "podSelector": of(app)}]);
+            let from = json!([{"podSelector": selector(app + 1)}, {"namespaceSelector": team, "podSelector": selector(app)}]);
             let spec = json!({
-                "podSelector": if selects_all { json!({}) } else { of(app) },
+                "podSelector": if selects_all { json!({}) } else { selector(app) },
                 "ingress": [{"from": from, "ports": [{"port": 8080}, {"port": 9000, "endPort": 9100}]}],
                 "egress": [{"to": [{"namespaceSelector": team}]}, {"ports": [{"port": 53, "protocol": "UDP"}]}],
             });

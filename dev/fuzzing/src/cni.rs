@@ -25,13 +25,17 @@ pub fn run(bytes: &[u8]) {
     let delegated = Assignment::of_delegate("other", output).ok();
     Error::of_delegate("other", output);
     conflist::uses_weft(config);
-    assert!(conflist::mistakes(config).iter().all(|it| it.len() < 8192));
+    assert!(
+        conflist::mistakes(config)
+            .iter()
+            .all(|mistake| mistake.len() < 8192)
+    );
     assert!(
         conflist::render(true, &[(conflist::Chained::Portmap, output)])["cniVersion"].is_string()
     );
     for (role, command) in [Role::Network, Role::Ipam]
         .into_iter()
-        .flat_map(|role| COMMANDS.map(|it| (role, it)))
+        .flat_map(|role| COMMANDS.map(|command| (role, command)))
     {
         match parse(role, command, config) {
             Err(error) => {

@@ -355,17 +355,17 @@ impl PacketSink<Framings> for Far {
         self.told.borrow_mut().push((from, Some(kind)));
     }
 
-    fn busy(&mut self, of: LinkId) {
-        assert!((0..3).any(|n| link(n) == of));
+    fn busy(&mut self, link_id: LinkId) {
+        assert!((0..3).any(|n| link(n) == link_id));
     }
 
-    fn batch_needed(&mut self, of: LinkId, _: &Tunnel) {
-        self.busy(of);
+    fn batch_needed(&mut self, link_id: LinkId, _: &Tunnel) {
+        self.busy(link_id);
     }
 
-    fn exhausted(&mut self, of: LinkId, _: &Tunnel) {
-        assert!((0..3).any(|n| link(n) == of));
-        self.told.borrow_mut().push((of, None));
+    fn exhausted(&mut self, link_id: LinkId, _: &Tunnel) {
+        assert!((0..3).any(|n| link(n) == link_id));
+        self.told.borrow_mut().push((link_id, None));
     }
 
     fn learned(&mut self, sighting: MacSighting) {

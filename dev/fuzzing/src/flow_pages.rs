@@ -24,10 +24,15 @@ pub fn run(bytes: &[u8]) {
     let is_own = |tag: &str| {
         ["svg", "title", "style", "path", "text", "rect", "g>"]
             .iter()
-            .any(|it| tag.trim_start_matches('/').starts_with(it))
+            .any(|element| tag.trim_start_matches('/').starts_with(element))
     };
     assert!(image.split('<').skip(1).all(is_own), "{image}");
-    for end in all.flows.iter().take(4).flat_map(|it| [&it.from, &it.to]) {
+    for end in all
+        .flows
+        .iter()
+        .take(4)
+        .flat_map(|flow| [&flow.from, &flow.to])
+    {
         let Ok(suggestion) = suggest::suggest(&all, &end.name, None) else {
             continue;
         };
@@ -35,9 +40,13 @@ pub fn run(bytes: &[u8]) {
             suggestion
                 .text()
                 .chars()
-                .all(|it| it == '\n' || (' '..='~').contains(&it))
+                .all(|character| character == '\n' || (' '..='~').contains(&character))
         );
-        for rule in suggestion.options.values().flat_map(|it| it.split(' ')) {
+        for rule in suggestion
+            .options
+            .values()
+            .flat_map(|rules| rules.split(' '))
+        {
             let keys = [(policy::containers::EGRESS.to_owned(), rule.to_owned())].into();
             assert!(
                 Options::parse(&keys, all.domain.as_deref()).is_ok(),

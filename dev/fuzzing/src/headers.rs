@@ -169,7 +169,8 @@ fn fragment(frame: &[u8], mtu: usize) {
         if frame[14] >> 4 == 6 {
             let declared = u16::from_be_bytes([out[18], out[19]]);
             assert_eq!(usize::from(declared), length - 54);
-            let again = Fragmenter::new(&out[..length], mtu).and_then(|it| it.next_len());
+            let again =
+                Fragmenter::new(&out[..length], mtu).and_then(|fragmenter| fragmenter.next_len());
             assert!(again.is_none_or(|again| again <= mtu + 14));
             continue;
         }

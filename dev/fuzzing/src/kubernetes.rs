@@ -17,7 +17,8 @@ pub fn run(bytes: &[u8]) {
     let [list, events, config_map, daemon_set, settings] =
         [(); 5].map(|()| parts.next().unwrap_or_default());
     let range = "10.32.0.0/12".parse().expect("a range");
-    let _ = kube::ranges::ProxySettings::parse(settings).map(|it| it.hides_clients(range, "weave"));
+    let _ = kube::ranges::ProxySettings::parse(settings)
+        .map(|proxy| proxy.hides_clients(range, "weave"));
     let _ = kube::ranges::parse_services(Ok(settings.to_vec()));
     decompress(bytes);
     let _ = kube::policy::found_pods(list);

@@ -326,9 +326,9 @@ fn any_news(input: &mut Unstructured<'_>) -> Result<NamesMessage> {
         },
         kind @ 2..=3 => {
             let shelves = shelves(input)?.into_iter();
-            let marks = shelves.map(|of| EntryDigests {
-                origin: of.origin,
-                digests: vec![of.hash],
+            let marks = shelves.map(|shelf| EntryDigests {
+                origin: shelf.origin,
+                digests: vec![shelf.hash],
             });
             if kind == 2 {
                 NamesMessage::Have(marks.collect())

@@ -40,7 +40,7 @@ fn read_addresses(text: &str) {
         assert_eq!(prefix.to_string().parse(), Ok(prefix));
         assert!(
             text.parse::<Cidr>()
-                .is_ok_and(|it| it.address() == prefix.network().address())
+                .is_ok_and(|parsed| parsed.address() == prefix.network().address())
         );
     }
     if let Ok(mac) = text.parse::<MacAddr>() {

@@ -78,6 +78,7 @@ impl std::fmt::Display for Failure {
             events,
             without,
         } = &self.setting;
+
         write!(
             f,
             "{} at {:?}; replay: cargo run -p sim -- --addresses --seed {seed}",
@@ -116,6 +117,7 @@ fn live(world: &mut World<'_>) -> Result<Summary, Violation> {
     world.run_until(world.plan.calm_at)?;
     world.calm_down()?;
     let calm_at = world.now();
+
     for n in 0..world.peers.len() {
         if world.peers[n].is_running() {
             world.ask_in_calm(n, &format!("last-{n}"))?;
@@ -123,9 +125,11 @@ fn live(world: &mut World<'_>) -> Result<Summary, Violation> {
     }
     come_to_rest(world)?;
     let slowest_rest = world.now() - calm_at;
+
     if world.clean_up()? {
         come_to_rest(world)?;
     }
+
     Ok(Summary {
         histories: 1,
         steps: world.steps,

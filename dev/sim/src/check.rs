@@ -97,14 +97,15 @@ impl<'w> Observer<'w> {
                 if !back.any(|back| far_end == Some((other, back.link))) {
                     return Err(format!("site {site} alone is connected to {other}"));
                 }
-                let (us, them) = (&self.plan.sites[site], &self.plan.sites[other]);
-                if us.negotiated(them) != Some(connection.protocol_version) {
+                let local_site = &self.plan.sites[site];
+                let remote_site = &self.plan.sites[other];
+                if local_site.negotiated(remote_site) != Some(connection.protocol_version) {
                     return Err(format!("site {site} speaks a wrong version with {other}"));
                 }
-                if us.password != them.password {
+                if local_site.password != remote_site.password {
                     return Err(format!("site {site} has another password than {other}"));
                 }
-                if connection.data_encrypted != us.encrypts(them) {
+                if connection.data_encrypted != local_site.encrypts(remote_site) {
                     return Err(format!("site {site} shows wrong encryption to {other}"));
                 }
             }
@@ -161,14 +162,15 @@ impl<'w> Observer<'w> {
     }
 
     fn can_dial(&self, from: usize, to: usize) -> bool {
-        let (us, them) = (&self.plan.sites[from], &self.plan.sites[to]);
-        if us.conn_limit != CONN_LIMIT_DEFAULT {
+        let local_site = &self.plan.sites[from];
+        let remote_site = &self.plan.sites[to];
+        if local_site.conn_limit != CONN_LIMIT_DEFAULT {
             return false;
         }
-        from != to && !them.hidden && us.is_compatible(them)
+        from != to && !remote_site.hidden && local_site.is_compatible(remote_site)
     }
 
-    /// Everybody in a component has the same picture of exactly that component.
+    /// Checks that all routers in a component have the same topology, of exactly that component.
     fn topologies_agree(&self, component: &Component) -> Result<(), Violation> {
         let mut reference: Option<(usize, Vec<PeerSummary>)> = None;
         for &site in component {
@@ -195,6 +197,7 @@ impl<'w> Observer<'w> {
                 }
             }
         }
+
         let (_, peers) = reference.expect("a component has members");
         let short_ids: BTreeSet<_> = peers.iter().filter_map(|peer| peer.short_id).collect();
         if short_ids.len() != peers.iter().filter(|peer| peer.short_id.is_some()).count() {
@@ -203,7 +206,7 @@ impl<'w> Observer<'w> {
         Ok(())
     }
 
-    /// Following next hops leads from everybody to everybody, without loops.
+    /// Checks that next hops lead from every router to every other, without loops.
     fn routes_reach(&self, component: &Component) -> Result<(), Violation> {
         for &from in component {
             for &to in component {
@@ -263,6 +266,7 @@ impl<'w> Observer<'w> {
             | Fault::AddName(..)
             | Fault::RemoveName(..) => false,
         });
+
         for (&site, status) in &self.statuses {
             for tunnel in &status.tunnels {
                 let other = self.sites[&tunnel.remote];
@@ -289,12 +293,12 @@ impl<'w> Observer<'w> {
                         "site {site} found MTU {mtu} to {other}, not {expected}"
                     ));
                 }
-                // What the kernel cuts for a path that carries less than it knows does not get through.
+                // Fragments are lost if the path MTU is smaller than the kernel believes.
                 let is_known = path.truthful || path.bytes >= INTERFACE_MTU_BYTES;
                 // Between Weft peers fragments are tested only where the bridge takes more than the tunnel.
                 let is_quiet = [site, other]
                     .iter()
-                    .all(|of| self.plan.sites[*of].is_weft());
+                    .all(|end| self.plan.sites[*end].is_weft());
                 // WireGuard never relies on fragments.
                 let is_tested = published.kind() != overlay::kind::Kind::Wireguard
                     && (!is_quiet || mtu < node::MTU_BYTES);

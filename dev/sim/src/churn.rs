@@ -93,8 +93,8 @@ enum News {
 impl News {
     fn concerns(&self, site: usize) -> bool {
         match self {
-            Self::Gone(one) | Self::Back(one) => *one == site,
-            Self::Joined(one, two) => *one == site || *two == site,
+            Self::Gone(first) | Self::Back(first) => *first == site,
+            Self::Joined(first, second) => *first == site || *second == site,
         }
     }
 }
@@ -114,11 +114,13 @@ pub fn run(churn: Churn) -> Result<Outcome, Violation> {
     outcome.formation = study.phase(&before, Duration::ZERO);
     outcome.whole_after_secs = (study.world.now() - last_start).as_secs_f64();
 
-    let (before, start) = (study.world.sent.clone(), study.world.now());
+    let before = study.world.sent.clone();
+    let start = study.world.now();
     study.world.run_until(start + STEADY)?;
     outcome.steady = study.phase(&before, start);
 
-    let (before, start) = (study.world.sent.clone(), study.world.now());
+    let before = study.world.sent.clone();
+    let start = study.world.now();
     study.churn(start + churn.churn)?;
     outcome.churn = study.phase(&before, start);
 
@@ -159,6 +161,7 @@ impl Study {
                 .retain(|kind| *kind != Kind::Wireguard || (churn.weft && churn.encrypted));
             site.renewal_interval = overlay::renewal::INTERVAL;
         }
+
         let setting = Setting {
             seed: churn.seed,
             peers: None,
@@ -229,6 +232,7 @@ impl Study {
                 }
             }
         }
+
         for (site, mesh) in self.running() {
             for (one, _) in self.running() {
                 for (two, _) in self.running() {
@@ -249,9 +253,9 @@ impl Study {
             .contains_key(&self.world.hosts[to].site.name)
     }
 
-    fn sees_joined(&self, mesh: &Mesh, one: usize, two: usize) -> bool {
+    fn sees_joined(&self, mesh: &Mesh, first: usize, second: usize) -> bool {
         let name = |site: usize| self.world.hosts[site].site.name;
-        mesh.lists_established(name(one), name(two)) == Some(true)
+        mesh.lists_established(name(first), name(second)) == Some(true)
     }
 
     fn churn(&mut self, until: Duration) -> Result<(), Violation> {
@@ -299,20 +303,21 @@ impl Study {
                             && self.has_route(site, other)
                     })
             }
-            News::Joined(one, two) => self.running().all(|(_, mesh)| {
-                self.sees_joined(mesh, one, two) && self.sees_joined(mesh, two, one)
+            News::Joined(first, second) => self.running().all(|(_, mesh)| {
+                self.sees_joined(mesh, first, second) && self.sees_joined(mesh, second, first)
             }),
         }
     }
 
     /// Something happens to peers nothing else happens to.
     fn event(&mut self) -> Result<(), Violation> {
-        let Some(one) = self.idle_site(None) else {
+        let Some(first) = self.idle_site(None) else {
             return Ok(());
         };
-        let Some(two) = self.idle_site(Some(one)) else {
+        let Some(second) = self.idle_site(Some(first)) else {
             return Ok(());
         };
+
         self.events += 1;
         let now = self.world.now();
         match self.rng.random_range(0..10) {
@@ -323,19 +328,19 @@ impl Study {
                     20_000..40_000
                 };
                 let back = now + Duration::from_millis(self.rng.random_range(millis));
-                self.returning.push((back, one));
-                self.news.push((now, News::Gone(one)));
-                self.world.befall(&Fault::Kill(one))
+                self.returning.push((back, first));
+                self.news.push((now, News::Gone(first)));
+                self.world.befall(&Fault::Kill(first))
             }
             6..9 => {
-                self.news.push((now, News::Joined(one, two)));
-                self.world.befall(&Fault::BreakLinks(one, two))
+                self.news.push((now, News::Joined(first, second)));
+                self.world.befall(&Fault::BreakLinks(first, second))
             }
             _ => {
                 let after = Duration::from_millis(self.rng.random_range(5_000..20_000));
-                self.cuts.push((now + after, one, two));
-                self.world.schedule(after, Fault::Mend(one, two));
-                self.world.befall(&Fault::Cut(one, two))
+                self.cuts.push((now + after, first, second));
+                self.world.schedule(after, Fault::Mend(first, second));
+                self.world.befall(&Fault::Cut(first, second))
             }
         }
     }

@@ -77,7 +77,7 @@ pub fn explore(setting: &Setting) -> Result<Outcome, Failure> {
         outcome: Outcome::default(),
         history: Vec::new(),
     };
-    let start = caught(|| World::new(&setting.scene)).map_err(|what| search.failure(what))?;
+    let start = caught(|| World::new(&setting.scene)).map_err(|reason| search.failure(reason))?;
     search.visit(&start, setting.depth)?;
     Ok(search.outcome)
 }
@@ -117,7 +117,7 @@ impl Search<'_> {
         for choice in 0..CHOICES {
             self.history.push(world.describe(action));
             let next = caught(|| world.step(&self.setting.scene, action, choice));
-            let next = next.map_err(|what| self.failure(what))?;
+            let next = next.map_err(|reason| self.failure(reason))?;
             self.outcome.steps += 1;
             let digest = next.digest();
             if previous != Some(digest) {
@@ -132,18 +132,19 @@ impl Search<'_> {
     /// A state never seen before.
     fn arrive(&mut self, world: &World) -> Result<(), Failure> {
         self.outcome.states += 1;
-        caught(|| check::check(world, &self.setting.scene)).map_err(|what| self.failure(what))?;
+        caught(|| check::check(world, &self.setting.scene))
+            .map_err(|reason| self.failure(reason))?;
         if self.outcome.states.is_multiple_of(self.setting.heal_every) {
             self.outcome.healed += 1;
             let scene = &self.setting.scene;
-            caught(|| heal::heal(world, scene)).map_err(|what| self.failure(what))?;
+            caught(|| heal::heal(world, scene)).map_err(|reason| self.failure(reason))?;
         }
         Ok(())
     }
 
-    fn failure(&self, what: String) -> Failure {
+    fn failure(&self, reason: String) -> Failure {
         Failure {
-            what,
+            what: reason,
             history: self.history.clone(),
         }
     }

@@ -17,6 +17,9 @@ use wire::{LinkId, PeerName};
 
 /// Ethertype of test frames: local experimental.
 const ETHERTYPE: [u8; 2] = [0x88, 0xb5];
+/// A simulated frame has its number in the eight bytes after the Ethernet header.
+const NUMBER_START: usize = 14;
+const NUMBER_END: usize = NUMBER_START + 8;
 
 /// What a datagram carries.
 #[derive(Clone)]
@@ -27,7 +30,7 @@ pub enum Body {
     Frame {
         /// Where it was captured.
         origin: PeerName,
-        /// Whom this copy is for.
+        /// The peer that this copy is addressed to.
         destination: PeerName,
         /// The frame.
         bytes: Arc<[u8]>,
@@ -50,9 +53,9 @@ pub struct Trail {
 pub struct Datagram {
     /// The last hop.
     pub sender: PeerName,
-    /// By which kind of tunnel it goes.
+    /// The kind of tunnel that carries it.
     pub kind: Kind,
-    /// Key it is sealed under.
+    /// The key that it is encrypted with.
     pub key: Option<Arc<SessionKey>>,
     /// Where it goes.
     pub to: SocketAddr,
@@ -64,15 +67,15 @@ pub struct Datagram {
     pub link: LinkId,
     /// What it carries.
     pub body: Body,
-    /// Where that has been, if it is a frame.
+    /// The hops so far, if the body is a frame.
     pub trail: Trail,
 }
 
-/// What came of a datagram that arrived.
+/// The result of receiving a datagram.
 pub enum Arrival {
-    /// Nothing.
+    /// The datagram was dropped.
     Dropped,
-    /// News for the control half.
+    /// An event for the control plane.
     Event(TunnelEvent),
     /// A frame: whether it was injected here, and the datagrams passed on.
     Frame {
@@ -135,12 +138,12 @@ impl Forwarder {
         self.counts.get(&link).copied().unwrap_or_default()
     }
 
-    /// Corrects what was learned.
+    /// Flushes learned MAC addresses.
     pub fn correct(&mut self, correction: &MacFlush) {
         self.macs.flush(correction);
     }
 
-    /// What was learned since this was last asked.
+    /// Returns the MAC addresses learned since the last call.
     pub fn take_learned(&mut self) -> Vec<MacSighting> {
         std::mem::take(&mut self.learned)
     }
@@ -164,10 +167,12 @@ impl Forwarder {
     pub fn probe(&self, probe: &ProbeRequest) -> Result<Datagram, String> {
         let neighbour = self.table.neighbour(probe.link);
         let neighbour = neighbour.ok_or("a probe names a tunnel that was not published")?;
-        let (probe, route) = (probe.probe, probe.route);
+        let route = probe.route;
+        let probe = probe.probe;
         let lane = neighbour.tunnels.get(probe.kind());
         let lane = lane.ok_or("a probe names a lane that was not published")?;
-        let (df, frame_bytes) = (!probe.may_be_fragmented(), probe.frame_bytes());
+        let df = !probe.may_be_fragmented();
+        let frame_bytes = probe.frame_bytes();
         let datagram = self.datagram(neighbour.link, lane, df, frame_bytes, Body::Probe(probe));
         let mut datagram = datagram.ok_or("a probe goes to a tunnel without address")?;
         datagram.to = route.to.unwrap_or(datagram.to);
@@ -182,13 +187,14 @@ impl Forwarder {
         number: u64,
         frame_bytes: usize,
     ) -> Vec<Datagram> {
-        let mut bytes = Vec::with_capacity(22);
+        let mut bytes = Vec::with_capacity(NUMBER_END);
         bytes.extend(destination.0);
         bytes.extend(source.0);
         bytes.extend(ETHERTYPE);
         bytes.extend(number.to_be_bytes());
         bytes.resize(frame_bytes.max(bytes.len()), 0);
         let bytes: Arc<[u8]> = bytes.into();
+
         let us = self.table.us;
         let ways = Arc::clone(&self.ways);
         let copies = match forward::decide_captured(&ways, &self.macs, source, destination) {
@@ -205,11 +211,12 @@ impl Forwarder {
                 hops.iter().filter_map(copy).collect()
             }
         };
+
         self.learn(source, us);
         copies
     }
 
-    /// A datagram arrived.
+    /// Handles a received datagram.
     pub fn receive(&mut self, datagram: Datagram, from: SocketAddr, now_millis: u64) -> Arrival {
         let table = Arc::clone(&self.table);
         let Some(neighbour) = table.neighbours.get(&datagram.sender) else {
@@ -218,6 +225,7 @@ impl Forwarder {
         let Some(lane) = neighbour.tunnels.get(datagram.kind) else {
             return Arrival::Dropped;
         };
+
         let key = datagram.key.as_ref();
         let accepts_old_key = |old: &Arc<Neighbour>| {
             let lane = old.tunnels.get(datagram.kind);
@@ -227,6 +235,7 @@ impl Forwarder {
         if !lane.protection().accepts_key(key) && !self.replaced.iter().any(accepts_old_key) {
             return Arrival::Dropped;
         }
+
         match datagram.body {
             Body::Probe(probe) => Arrival::Event(probe.arrival_event(from).on(neighbour.link)),
             Body::Frame {
@@ -258,10 +267,14 @@ impl Forwarder {
             origin,
             destination,
         } = envelope;
-        let (ways, traffic) = (Arc::clone(&self.ways), FrameKind::<()>::Traffic);
-        let (macs, via) = (Some(&self.macs), via.remote);
+
+        let ways = Arc::clone(&self.ways);
+        let traffic = FrameKind::<()>::Traffic;
+        let macs = Some(&self.macs);
+        let via = via.remote;
         let received =
             forward::decide_received(&ways, macs, via, envelope, bytes, traffic, now_millis);
+
         match received {
             ReceiveVerdict::Drop(_) | ReceiveVerdict::Special(()) => Arrival::Dropped,
             ReceiveVerdict::Relay { next_hop } => Arrival::Frame {
@@ -276,7 +289,9 @@ impl Forwarder {
                 let copies = pass_on.iter().filter_map(copy).collect();
                 let source = bytes[6..12].try_into().expect("six bytes");
                 self.learn(MacAddr(source), origin);
-                let number = bytes[14..22].try_into().expect("eight bytes");
+                let number = bytes[NUMBER_START..NUMBER_END]
+                    .try_into()
+                    .expect("eight bytes");
                 Arrival::Frame {
                     delivered: Some(u64::from_be_bytes(number)),
                     copies,

@@ -75,9 +75,9 @@ pub struct Host {
     pub armed: Option<Duration>,
     /// For how long its clock stood still because the machine was suspended.
     slept: Duration,
-    /// Since when it is.
+    /// When the machine was suspended, if it is suspended now.
     asleep_since: Option<Duration>,
-    /// What its kernel has for the router meanwhile.
+    /// Inputs that the kernel holds for the router while the machine is suspended.
     pub unseen: Vec<Input>,
     /// Source port others see on our datagrams.
     pub udp_port: u16,
@@ -99,7 +99,7 @@ pub struct Host {
     pub promises: Promises,
     /// Names that live as this run of the router says.
     pub names: Book,
-    /// What its DNS server answers from.
+    /// The zone from which its DNS server answers queries.
     pub zone: Zone,
     /// Names of containers that live here.
     pub alive: BTreeSet<Named>,
@@ -149,6 +149,7 @@ impl Host {
     ) -> Result<(), String> {
         self.run += 1;
         self.power = Power::Running;
+
         let mut config = self.config();
         config.ipam = universe
             .and_then(|universe| self.ipam_config(universe, seed))
@@ -158,6 +159,7 @@ impl Host {
             })
             .transpose()?;
         self.node = Some(Node::new(config, seed, now));
+
         self.asked.clear();
         (self.names, self.zone) = (Book::default(), empty_zone());
         self.forwarder = Forwarder::default();
@@ -177,7 +179,7 @@ impl Host {
         }
     }
 
-    /// Whether nothing there answers, not even a kernel.
+    /// Whether the machine does not respond at all, not even its kernel.
     pub fn is_silent(&self) -> bool {
         matches!(self.power, Power::Off | Power::Suspended)
     }
@@ -192,20 +194,20 @@ impl Host {
         local + self.slept
     }
 
-    /// The machine is suspended: nothing of it does anything.
+    /// Suspends the machine.
     pub fn suspend(&mut self, now: Duration) {
         self.power = Power::Suspended;
         self.asleep_since = Some(now);
         self.armed = None;
     }
 
-    /// It goes on where it was.
+    /// Resumes the machine.
     pub fn resume(&mut self, now: Duration) {
         self.power = Power::Running;
         self.slept += now - self.asleep_since.take().expect("it was suspended");
     }
 
-    /// Makes rows of address allocation durable.
+    /// Persists rows of the address allocator.
     pub fn store(&mut self, changes: Vec<RowWrite>) {
         for change in changes {
             match change.value {
@@ -274,6 +276,7 @@ impl Host {
         mesh.full_mesh = site.full_mesh;
         mesh.stored_short_id = self.short_id;
         mesh.announce_weft = site.is_weft();
+
         let mut config = Config::new(mesh);
         config.tunnels = site.tunnels.clone();
         config.capabilities = Capability::ALL.into_iter().collect();
@@ -288,9 +291,10 @@ impl Host {
     }
 }
 
-/// Costs that go by the name, so that either path is chosen. The model has no use for the key.
+/// Derives the costs from the peer name, so that either path is chosen. The model ignores the key.
 fn offer(site: &Site) -> PathOffer {
-    let (cost, key) = (site.name.to_u64() / 2 % 3, "00".repeat(32));
+    let cost = site.name.to_u64() / 2 % 3;
+    let key = "00".repeat(32);
     let word = format!(
         "paths:auto:{cost}:1:1:{PORT}:userspace:{}:{key}",
         TunnelRange::DEFAULT

@@ -44,7 +44,7 @@ use crate::world::{Component, World, mac};
 /// Virtual time a calm cluster may take to come to rest: the longest retry interval after ninety
 /// seconds of failures, several times over.
 const REST_MAX: Duration = Duration::from_secs(15 * 60);
-/// How often it is looked at meanwhile.
+/// How often the cluster is checked while it comes to rest.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 /// Routes follow the topology within 100 ms, but everybody has to hear of it. The ends of the last connection use it
 /// before, and until then a broadcast may take two ways.
@@ -55,11 +55,11 @@ const FRAMES_ARRIVE: Duration = Duration::from_secs(4);
 const OLD_FAULTS_SHOW: Duration = Duration::from_secs(65);
 /// Virtual time some histories must stay at rest.
 const STAY_AT_REST: Duration = Duration::from_secs(75);
-/// One in so many histories has to.
+/// One history in this many must stay at rest for `STAY_AT_REST`.
 const STAY_ONE_IN: u64 = 8;
-/// Most times a mesh may turn out not to have been quiet.
+/// How often the frame test may be repeated because the mesh was not quiet.
 const UNQUIET_MAX: usize = 10;
-/// Most sites that send test frames.
+/// The maximum number of sites that send test frames.
 const SENDERS_MAX: usize = 12;
 
 /// A history that went well.
@@ -82,7 +82,7 @@ pub struct Summary {
 /// Many histories that went well.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Total {
-    /// How many.
+    /// The number of histories.
     pub histories: u64,
     /// Inputs and timer calls.
     pub steps: u64,
@@ -93,7 +93,7 @@ pub struct Total {
 }
 
 impl Total {
-    /// Adds one.
+    /// Adds one history to the totals.
     pub fn add(&mut self, summary: Summary) {
         self.histories += 1;
         self.steps += summary.steps;
@@ -105,11 +105,11 @@ impl Total {
 /// A history that broke a rule.
 #[derive(Debug, Clone)]
 pub struct Failure {
-    /// What repeats it.
+    /// The setting that reproduces the failure.
     pub setting: Setting,
     /// Virtual time.
     pub at: Duration,
-    /// Which rule.
+    /// The rule that was broken.
     pub violation: Violation,
 }
 
@@ -121,6 +121,7 @@ impl std::fmt::Display for Failure {
             events,
             hostile,
         } = self.setting;
+
         write!(
             f,
             "{} at {:?}; replay: cargo run -p sim -- --seed {seed}",
@@ -139,7 +140,7 @@ impl std::fmt::Display for Failure {
     }
 }
 
-/// Lets one history happen.
+/// Runs one history.
 ///
 /// # Errors
 ///
@@ -172,25 +173,30 @@ fn live(world: &mut World, plan: &Plan, setting: Setting) -> Result<Summary, Vio
     world.run_until(plan.calm_at)?;
     world.calm_down()?;
     let calm_at = world.now();
+
     if setting.hostile && !plan.has_only_lies() {
         world.run_until(calm_at + OLD_FAULTS_SHOW)?;
         return Ok(summary(world, plan, Duration::ZERO));
     }
+
     let mut components = come_to_rest(world, plan)?;
     let rest_after = world.now() - calm_at;
-    // Routers refused at a limit try again for ever, and are peers for a moment each time.
+    // Routers refused at a connection limit retry for ever, and are briefly peers each time.
     let limited = plan
         .sites
         .iter()
         .any(|site| site.conn_limit != CONN_LIMIT_DEFAULT);
+
     if setting.seed.is_multiple_of(STAY_ONE_IN) && !limited {
         components = stay_at_rest(world, plan)?;
     }
+
     deliver_frames(world, plan, components)?;
     if plan.universe.is_some() {
         let components = come_to_rest(world, plan)?;
         world.serve_addresses(&components)?;
     }
+
     Ok(summary(world, plan, rest_after))
 }
 
@@ -288,6 +294,7 @@ pub fn frames_arrive_once(world: &mut World, components: &[Component]) -> Result
         .copied()
         .take(SENDERS_MAX)
         .collect();
+
     for &site in &senders {
         let number = 1000 + site as u64;
         world.send_frame(site, MacAddr::BROADCAST, number);
@@ -300,6 +307,7 @@ pub fn frames_arrive_once(world: &mut World, components: &[Component]) -> Result
         );
     }
     world.run_until(world.now() + FRAMES_ARRIVE)?;
+
     for &site in &senders {
         let known = component_of(components, site)
             .iter()
@@ -311,6 +319,7 @@ pub fn frames_arrive_once(world: &mut World, components: &[Component]) -> Result
         }
     }
     world.run_until(world.now() + FRAMES_ARRIVE)?;
+
     for key in &expected {
         let count = world.delivered.get(key).copied().unwrap_or(0);
         if count != 1 {

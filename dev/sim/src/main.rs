@@ -84,6 +84,7 @@ fn main() -> ExitCode {
     if args.next_if(|flag| flag == "--names").is_some() {
         return names(args);
     }
+
     let is_scale = args.next_if(|flag| flag == "--scale").is_some();
     let args = match parse(args, if is_scale { 4096 } else { 250 }) {
         Ok(args) => args,
@@ -92,6 +93,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     if args.log {
         print_log();
     }
@@ -99,6 +101,7 @@ fn main() -> ExitCode {
     if is_scale {
         return scale(args.setting);
     }
+
     if args.histories == 1 {
         return match sim::run(args.setting, trace) {
             Ok(summary) => {
@@ -111,6 +114,7 @@ fn main() -> ExitCode {
             }
         };
     }
+
     let history = |number: u64| {
         let setting = Setting {
             seed: args.setting.seed.wrapping_add(number),
@@ -136,7 +140,8 @@ fn say_total<S, T: Default + Debug + Send>(
     let clock = stopwatch();
     let many = on_all_cores(count, history, add);
     let seconds = clock().as_secs_f64();
-    let (total, failures) = (many.total, many.failures);
+    let total = many.total;
+    let failures = many.failures;
     if many.left_out > 0 {
         println!("{} histories were left out", many.left_out);
     }
@@ -150,9 +155,10 @@ fn say_total<S, T: Default + Debug + Send>(
 
 /// `--scale`: prints each figure with the real time so far.
 fn scale(setting: Setting) -> ExitCode {
-    let (peers, clock) = (setting.peers.unwrap_or(1000).max(90), stopwatch());
+    let peers = setting.peers.unwrap_or(1000).max(90);
+    let clock = stopwatch();
     println!("{peers} peers");
-    let report = |what, figure| println!("{figure:9.1} {what} [after {} s]", clock().as_secs());
+    let report = |label, figure| println!("{figure:9.1} {label} [after {} s]", clock().as_secs());
     let result = sim::scale::run(peers, setting.seed, report);
     result
         .inspect_err(|error| println!("FAILED: {error}"))
@@ -184,6 +190,7 @@ fn addresses(args: impl Iterator<Item = String>) -> ExitCode {
     } else if args.log {
         print_log();
     }
+
     let trace: Option<clock::Trace> = args.trace.then_some(print_line);
     let history = |number: u64| {
         let mut setting = args.setting.clone();
@@ -197,6 +204,7 @@ fn addresses(args: impl Iterator<Item = String>) -> ExitCode {
         outcome.ok()
     };
     let add = |total: &mut addresses::Summary, summary| total.add(&summary);
+
     let (total, code) = say_total(args.histories, history, add);
     if args.rules {
         print!("{}", addresses::rules::table(&total));
@@ -216,11 +224,14 @@ fn names(mut args: std::iter::Peekable<impl Iterator<Item = String>>) -> ExitCod
             return ExitCode::from(2);
         }
     };
+
     if args.log {
         print_log();
     }
     let trace: Option<clock::Trace> = args.trace.then_some(print_line);
-    let (start, mut total) = (stopwatch(), registries::Summary::default());
+
+    let start = stopwatch();
+    let mut total = registries::Summary::default();
     for n in 0..args.histories {
         let setting = registries::plan::Setting {
             seed: args.setting.seed.wrapping_add(n),
@@ -238,6 +249,7 @@ fn names(mut args: std::iter::Peekable<impl Iterator<Item = String>>) -> ExitCod
             }
         }
     }
+
     println!("ok in {:.1} s: {total:?}", start().as_secs_f64());
     ExitCode::SUCCESS
 }
@@ -259,12 +271,17 @@ fn cost_of_names() -> ExitCode {
 
 /// `--explore`: every history of three allocators up to a depth, scene by scene.
 fn explore(mut args: impl Iterator<Item = String>) -> ExitCode {
-    let (mut depth, mut heal_every, mut only) = (4_u8, 20_u64, None);
+    let mut depth = 4_u8;
+    let mut heal_every = 20_u64;
+    let mut only = None;
+
     while let Some(flag) = args.next() {
         let value = args.next().unwrap_or_default();
         let is_right = match flag.as_str() {
-            "--depth" => value.parse().map(|it| depth = it).is_ok(),
-            "--heal-every" => value.parse().map(|it| heal_every = it).is_ok() && heal_every > 0,
+            "--depth" => value.parse().map(|number| depth = number).is_ok(),
+            "--heal-every" => {
+                value.parse().map(|number| heal_every = number).is_ok() && heal_every > 0
+            }
             "--scene" => {
                 only = Some(value);
                 true
@@ -276,9 +293,11 @@ fn explore(mut args: impl Iterator<Item = String>) -> ExitCode {
             return ExitCode::from(2);
         }
     }
+
     let scenes = explore::scene::Scene::all().into_iter();
     for scene in scenes.filter(|scene| only.as_ref().is_none_or(|only| scene.name == only)) {
-        let (name, start) = (scene.name, stopwatch());
+        let name = scene.name;
+        let start = stopwatch();
         let setting = explore::Setting {
             scene,
             depth,
@@ -318,6 +337,7 @@ fn parse_addresses(mut args: impl Iterator<Item = String>) -> Result<AddressArgs
         trace: false,
         log: false,
     };
+
     while let Some(flag) = args.next() {
         match flag.as_str() {
             "--shrink" => parsed.shrink = true,
@@ -399,6 +419,7 @@ fn parse_rings(
         delay_max: Duration::from_millis(50),
     };
     let mut sizes = vec![50, 100, 200];
+
     while let Some(flag) = args.next() {
         let value = args
             .next()
@@ -413,6 +434,7 @@ fn parse_rings(
             _ => return Err(format!("unknown flag {flag}\n{USAGE}")),
         }
     }
+
     let fits = |size: &usize| *size >= 6 && size + study.new <= 250;
     if !sizes.iter().all(fits) {
         return Err("--peers: at least 6, and at most 250 with the new ones".to_owned());
@@ -442,6 +464,7 @@ fn parse_report(mut args: impl Iterator<Item = String>) -> Result<Report, String
         sizes: vec![25, 50, 100, 200],
         row: false,
     };
+
     while let Some(flag) = args.next() {
         match flag.as_str() {
             "--row" => report.row = true,
@@ -465,6 +488,7 @@ fn parse_report(mut args: impl Iterator<Item = String>) -> Result<Report, String
             _ => return Err(format!("unknown flag {flag}\n{USAGE}")),
         }
     }
+
     if report.sizes.iter().any(|size| !(3..=200).contains(size)) {
         return Err("--peers: sizes are 3 to 200".to_owned());
     }
@@ -489,6 +513,7 @@ fn parse(mut args: impl Iterator<Item = String>, peers_max: usize) -> Result<Arg
         trace: false,
         log: false,
     };
+
     while let Some(flag) = args.next() {
         if flag == "--trace" {
             parsed.trace = true;

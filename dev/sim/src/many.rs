@@ -30,6 +30,7 @@ pub fn on_all_cores<S, T: Default + Send>(
         left_out: count,
         ..Many::default()
     });
+
     let work = || {
         loop {
             let number = next.fetch_add(1, Ordering::Relaxed);
@@ -48,6 +49,7 @@ pub fn on_all_cores<S, T: Default + Send>(
             }
         }
     };
+
     let cores = thread::available_parallelism().map_or(1, usize::from);
     thread::scope(|scope| {
         for _ in 0..cores {

@@ -29,7 +29,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// Everything passes.
+    /// Creates a network in which all traffic passes.
     pub fn new(delay_max: Duration) -> Self {
         Self {
             weather: Weather::CALM,
@@ -43,33 +43,33 @@ impl Network {
     }
 
     /// Cuts both directions, once more if already cut.
-    pub fn cut(&mut self, one: usize, two: usize) {
-        *self.cut.entry(pair(one, two)).or_default() += 1;
+    pub fn cut(&mut self, first: usize, second: usize) {
+        *self.cut.entry(pair(first, second)).or_default() += 1;
     }
 
-    /// Takes one cut back.
-    pub fn mend(&mut self, one: usize, two: usize) {
-        take_back(&mut self.cut, pair(one, two));
+    /// Undoes one call of `cut`.
+    pub fn mend(&mut self, first: usize, second: usize) {
+        take_back(&mut self.cut, pair(first, second));
     }
 
-    /// Has datagrams of one direction vanish.
+    /// Drops all datagrams in one direction.
     pub fn deafen(&mut self, from: usize, to: usize) {
         *self.deaf.entry((from, to)).or_default() += 1;
     }
 
-    /// Takes one of these back.
+    /// Undoes one call of `deafen`.
     pub fn undeafen(&mut self, from: usize, to: usize) {
         take_back(&mut self.deaf, (from, to));
     }
 
-    /// Has bytes on links changed.
-    pub fn garble(&mut self, one: usize, two: usize) {
-        *self.garbled.entry(pair(one, two)).or_default() += 1;
+    /// Corrupts bytes on the links between two sites.
+    pub fn garble(&mut self, first: usize, second: usize) {
+        *self.garbled.entry(pair(first, second)).or_default() += 1;
     }
 
-    /// Takes one of these back.
-    pub fn ungarble(&mut self, one: usize, two: usize) {
-        take_back(&mut self.garbled, pair(one, two));
+    /// Undoes one call of `garble`.
+    pub fn ungarble(&mut self, first: usize, second: usize) {
+        take_back(&mut self.garbled, pair(first, second));
     }
 
     /// Bytes as they arrive.
@@ -84,19 +84,19 @@ impl Network {
     }
 
     /// Sets the MTU of a path.
-    pub fn set_path_mtu(&mut self, one: usize, two: usize, mtu: PathMtu) {
-        self.path_mtus.insert(pair(one, two), mtu);
+    pub fn set_path_mtu(&mut self, first: usize, second: usize, mtu: PathMtu) {
+        self.path_mtus.insert(pair(first, second), mtu);
     }
 
     /// The MTU of a path.
-    pub fn path_mtu(&self, one: usize, two: usize) -> PathMtu {
-        let mtu = self.path_mtus.get(&pair(one, two));
+    pub fn path_mtu(&self, first: usize, second: usize) -> PathMtu {
+        let mtu = self.path_mtus.get(&pair(first, second));
         mtu.copied().unwrap_or(PathMtu::FULL)
     }
 
     /// Whether TCP segments pass.
-    pub fn passes(&self, one: usize, two: usize) -> bool {
-        !self.cut.contains_key(&pair(one, two))
+    pub fn passes(&self, first: usize, second: usize) -> bool {
+        !self.cut.contains_key(&pair(first, second))
     }
 
     /// Whether datagrams of this direction pass.
@@ -105,9 +105,9 @@ impl Network {
     }
 
     /// One-way delay without jitter: the same for a pair at all times.
-    pub fn delay(&self, one: usize, two: usize) -> Duration {
-        let (one, two) = pair(one, two);
-        let share = (one * 31 + two * 17) % 16 + 1;
+    pub fn delay(&self, first: usize, second: usize) -> Duration {
+        let (first, second) = pair(first, second);
+        let share = (first * 31 + second * 17) % 16 + 1;
         let share = u32::try_from(share).expect("at most 16");
         self.delay_max * share / 16 + Duration::from_micros(50)
     }
@@ -166,8 +166,8 @@ impl Network {
     }
 }
 
-fn pair(one: usize, two: usize) -> (usize, usize) {
-    (one.min(two), one.max(two))
+fn pair(first: usize, second: usize) -> (usize, usize) {
+    (first.min(second), first.max(second))
 }
 
 fn take_back(counts: &mut BTreeMap<(usize, usize), usize>, key: (usize, usize)) {
@@ -189,7 +189,7 @@ pub struct End {
     pub link: LinkId,
     /// Its TCP address.
     pub address: SocketAddr,
-    /// The same as the other end sees it.
+    /// Its address as the other end sees it.
     pub public: SocketAddr,
     /// Whether the router has it open.
     pub is_open: bool,
@@ -236,7 +236,7 @@ impl Streams {
         self.streams.get(&id)
     }
 
-    /// The same, to be changed.
+    /// Like `get`, but mutable.
     pub fn get_mut(&mut self, id: StreamId) -> Option<&mut Stream> {
         self.streams.get_mut(&id)
     }
@@ -256,10 +256,10 @@ impl Streams {
     }
 
     /// All connections between two sites.
-    pub fn between(&self, one: usize, two: usize) -> Vec<StreamId> {
+    pub fn between(&self, first: usize, second: usize) -> Vec<StreamId> {
         let matches = |stream: &Stream| {
             let sites: BTreeSet<_> = stream.ends.iter().map(|end| end.site).collect();
-            sites == BTreeSet::from([one, two])
+            sites == BTreeSet::from([first, second])
         };
         let found = self.streams.iter().filter(|(_, stream)| matches(stream));
         found.map(|(id, _)| *id).collect()

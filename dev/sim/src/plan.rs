@@ -286,12 +286,14 @@ impl Plan {
         let drawn_events = rng.random_range(0..=EVENTS_MAX);
         let peers = setting.peers.unwrap_or(drawn_peers).clamp(1, 250);
         let events = setting.events.unwrap_or(drawn_events);
+
         let mut sites = draw_sites(&mut rng, peers);
         // Every other hostile history has liars and nothing worse, and its end is judged.
         let only_lies = setting.hostile && setting.seed.is_multiple_of(2);
         if setting.hostile && !only_lies && rng.random_bool(0.2) {
             sites[peers - 1].name = sites[0].name;
         }
+
         let mut plan = Self {
             sites,
             faults: Vec::new(),
@@ -304,6 +306,7 @@ impl Plan {
         } else if setting.hostile {
             plan.draw_attacks(&mut rng);
         }
+
         plan.draw_faults(&mut rng, events);
         if !setting.hostile {
             // A generator of its own: what else happens stays as it was.
@@ -312,6 +315,7 @@ impl Plan {
         if only_lies {
             plan.add(plan.calm_at, Fault::LiarsLeave);
         }
+
         if rng.random_bool(0.1) {
             let limit = rng.random_range(2..6);
             plan.sites
@@ -336,10 +340,12 @@ impl Plan {
         } else {
             Init::Consensus(Some(names.len()))
         };
+
         for site in &mut self.sites {
             site.addresses = Some(init.clone());
         }
         self.universe = Some(addresses::subnet(0x0a20_0000, rng.random_range(22..=27)));
+
         let last = u64::try_from(self.calm_at.as_millis()).expect("minutes");
         for _ in 0..rng.random_range(2..8) {
             let at = Duration::from_millis(rng.random_range(0..=last));
@@ -365,14 +371,17 @@ impl Plan {
         if rng.random_bool(0.7) {
             return;
         }
+
         for site in &mut self.sites {
             let ahead_secs = rng.random_range(-SKEW_MAX_SECS..=SKEW_MAX_SECS);
             site.names = rng.random_bool(0.85).then_some(ahead_secs);
         }
+
         let last = u64::try_from(self.calm_at.as_millis()).expect("minutes");
         for _ in 0..rng.random_range(2..20) {
             let at = Duration::from_millis(rng.random_range(0..=last));
-            let (site, named) = (rng.random_range(0..self.sites.len()), Named::draw(rng));
+            let site = rng.random_range(0..self.sites.len());
+            let named = Named::draw(rng);
             let fault = if rng.random_bool(0.7) {
                 Fault::AddName(site, named)
             } else {
@@ -407,12 +416,14 @@ impl Plan {
             };
             self.add(Duration::ZERO, Fault::Weather(weather));
         }
+
         let span = Duration::from_secs(rng.random_range(5..=90));
         for _ in 0..events {
             let at = Duration::from_millis(rng.random_range(0..=span.as_millis() as u64));
             self.draw_fault(rng, at);
         }
         self.faults.sort_by_key(|(at, _)| *at);
+
         let last_fault = self.faults.last().map_or(Duration::ZERO, |(at, _)| *at);
         let starts = self.sites.iter().map(|site| site.start_at);
         let last_start = starts.max().expect("there are sites");
@@ -421,42 +432,48 @@ impl Plan {
 
     fn draw_fault(&mut self, rng: &mut StdRng, at: Duration) {
         let count = self.sites.len();
-        let one = rng.random_range(0..count);
-        let two = (one + rng.random_range(1..count.max(2))) % count;
+        let first = rng.random_range(0..count);
+        let second = (first + rng.random_range(1..count.max(2))) % count;
         let until = at + Duration::from_millis(rng.random_range(50..45_000));
         match rng.random_range(0..14) {
             0 | 1 => {
-                self.add(at, Fault::Kill(one));
-                self.add(until, Fault::Restart(one));
+                self.add(at, Fault::Kill(first));
+                self.add(until, Fault::Restart(first));
             }
             2 => {
-                self.add(at, Fault::PowerOff(one));
-                self.add(until, Fault::Restart(one));
+                self.add(at, Fault::PowerOff(first));
+                self.add(until, Fault::Restart(first));
             }
             3 | 4 => {
-                self.add(at, Fault::Cut(one, two));
-                self.add(until, Fault::Mend(one, two));
+                self.add(at, Fault::Cut(first, second));
+                self.add(until, Fault::Mend(first, second));
             }
             5 => self.draw_partition(rng, at, until),
             6 => {
                 let until = at + Duration::from_secs(rng.random_range(1..100));
-                self.add(at, Fault::Deafen(one, two));
-                self.add(until, Fault::Undeafen(one, two));
+                self.add(at, Fault::Deafen(first, second));
+                self.add(until, Fault::Undeafen(first, second));
             }
-            7 | 8 => self.add(at, Fault::BreakLinks(one, two)),
+            7 | 8 => self.add(at, Fault::BreakLinks(first, second)),
             9 => {
                 let replace = rng.random_bool(0.2);
                 self.add(
                     at,
                     Fault::Connect {
-                        at: one,
-                        to: two,
+                        at: first,
+                        to: second,
                         replace,
                     },
                 );
             }
-            10 => self.add(at, Fault::Forget { at: one, to: two }),
-            11 => self.add(at, Fault::RebindNat(one)),
+            10 => self.add(
+                at,
+                Fault::Forget {
+                    at: first,
+                    to: second,
+                },
+            ),
+            11 => self.add(at, Fault::RebindNat(first)),
             12 => {
                 let bytes = *[576, 1006, 1280, 1400, 1492]
                     .choose(rng)
@@ -467,9 +484,12 @@ impl Plan {
                 } else {
                     at
                 };
-                self.add(at, Fault::ShrinkPath(one, two, PathMtu { bytes, truthful }));
+                self.add(
+                    at,
+                    Fault::ShrinkPath(first, second, PathMtu { bytes, truthful }),
+                );
             }
-            _ => self.add(at, Fault::Leave(one)),
+            _ => self.add(at, Fault::Leave(first)),
         }
     }
 
@@ -477,15 +497,15 @@ impl Plan {
         let count = self.sites.len();
         for _ in 0..20 {
             let at = Duration::from_millis(rng.random_range(0..60_000));
-            let one = rng.random_range(0..count);
-            let two = rng.random_range(0..count);
+            let first = rng.random_range(0..count);
+            let second = rng.random_range(0..count);
             match rng.random_range(0..3) {
                 0 => {
-                    self.add(at, Fault::Garble(one, two));
-                    self.add(at + Duration::from_secs(5), Fault::Ungarble(one, two));
+                    self.add(at, Fault::Garble(first, second));
+                    self.add(at + Duration::from_secs(5), Fault::Ungarble(first, second));
                 }
-                1 => self.add(at, Fault::Stranger(one)),
-                _ => self.add(at, Fault::Forgery(one)),
+                1 => self.add(at, Fault::Stranger(first)),
+                _ => self.add(at, Fault::Forgery(first)),
             }
         }
     }
@@ -510,11 +530,11 @@ impl Plan {
     /// Cuts every path between two halves.
     fn draw_partition(&mut self, rng: &mut StdRng, at: Duration, until: Duration) {
         let sides: Vec<bool> = self.sites.iter().map(|_| rng.random()).collect();
-        for one in 0..sides.len() {
-            for two in one + 1..sides.len() {
-                if sides[one] != sides[two] {
-                    self.add(at, Fault::Cut(one, two));
-                    self.add(until, Fault::Mend(one, two));
+        for first in 0..sides.len() {
+            for second in first + 1..sides.len() {
+                if sides[first] != sides[second] {
+                    self.add(at, Fault::Cut(first, second));
+                    self.add(until, Fault::Mend(first, second));
                 }
             }
         }
@@ -533,10 +553,12 @@ fn draw_sites(rng: &mut StdRng, count: usize) -> Vec<Site> {
     let discovery = count < SPARSE_FROM && rng.random_bool(0.85);
     let late = rng.random_bool(0.3);
     let trusting = rng.random_bool(0.3);
+
     let mut names: Vec<u64> = (0..count as u64)
         .map(|n| 0x0200_0000_0000 + n * 7 + 1)
         .collect();
     names.shuffle(rng);
+
     let sites = (0..count).map(|n| Site {
         name: PeerName::from_u64(names[n]),
         ip: ip(n, ipv6),
@@ -572,6 +594,7 @@ fn draw_sites(rng: &mut StdRng, count: usize) -> Vec<Site> {
         names: None,
         addresses: None,
     });
+
     let mut sites: Vec<_> = sites.collect();
     draw_launch_peers(rng, &mut sites);
     sites

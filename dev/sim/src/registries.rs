@@ -68,6 +68,7 @@ impl std::fmt::Display for Failure {
             peers,
             without,
         } = &self.setting;
+
         write!(
             f,
             "{} at {:?}; replay: cargo run -p sim -- --names --seed {seed}",
@@ -102,14 +103,17 @@ pub fn run(setting: &Setting, trace: Option<Trace>) -> Result<Summary, Failure> 
 fn live(world: &mut World<'_>, setting: &Setting) -> Result<Summary, Violation> {
     world.run_until(world.plan.calm_at)?;
     world.calm_down()?;
+
     let calm_at = world.now();
     come_to_rest(world)?;
     let slowest_rest = world.now() - calm_at;
+
     if setting.seed.is_multiple_of(LONG_ONE_IN) {
         world.run_until(world.now() + FORGET_MAX)?;
         world.check_names()?;
         world.check_forgotten()?;
     }
+
     let has_originals = world.plan.sites.iter().any(|site| site.is_original);
     Ok(Summary {
         histories: 1,

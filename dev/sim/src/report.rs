@@ -30,7 +30,8 @@ impl Row {
     ///
     /// When a rule of the simulation is broken.
     pub fn measure(churn: Churn, clock: impl Fn() -> Duration) -> Result<Self, String> {
-        let (memory, start) = (resident_bytes(), clock());
+        let memory = resident_bytes();
+        let start = clock();
         let outcome: Outcome = churn::run(churn)?;
         let memory = resident_bytes().saturating_sub(memory) as f64;
         let times = &outcome.convergence_secs;
@@ -90,6 +91,7 @@ impl Row {
         else {
             return None;
         };
+
         let [writes, events, median_secs, p99_secs, memory_mb, wall_secs] = *rest else {
             return None;
         };
@@ -121,6 +123,7 @@ impl Row {
 /// When a process cannot be started or a rule of the simulation is broken.
 pub fn measure_all(sizes: &[usize], churn: Churn) -> Result<Vec<Row>, String> {
     let program = std::env::current_exe().map_err(|error| error.to_string())?;
+
     let measure = |peers: &usize| {
         let mut command = Command::new(&program);
         command.args(["--churn", "--row", "--peers", &peers.to_string()]);
@@ -160,6 +163,7 @@ pub fn table(rows: &[Row], churn: Churn) -> String {
         churn.churn.as_secs(),
         EVENT_EVERY.as_secs(),
     );
+
     for row in rows {
         text += &format!(
             "| {} | {:.2} | {:.1} | {:.0} | {:.0} ({:.0}) | {:.1} | {:.1} / {:.1} | {:.1} | {:.0} |\n",
@@ -176,6 +180,7 @@ pub fn table(rows: &[Row], churn: Churn) -> String {
             row.wall_secs,
         );
     }
+
     if let [first, .., last] = rows {
         let power = |number: fn(&Row) -> f64| {
             (number(last) / number(first)).ln() / (last.peers / first.peers).ln()

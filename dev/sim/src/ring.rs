@@ -87,13 +87,15 @@ pub fn run(study: Study) -> Result<Outcome, Violation> {
     let start = START_EVERY * u32::try_from(study.peers).expect("at most 250 peers");
     cluster.world.run_until(start + LINK_UP)?;
 
-    let (asked_at, before) = (cluster.world.now(), cluster.world.link_bytes);
+    let asked_at = cluster.world.now();
+    let before = cluster.world.link_bytes;
     cluster.ask(0)?;
     cluster.wait(|cluster| cluster.all_have_ring())?;
     outcome.formed_after_secs = (cluster.world.now() - asked_at).as_secs_f64();
     outcome.formation_bytes = cluster.bytes_since(before);
 
-    let (from, before) = (cluster.world.answers.len(), cluster.world.link_bytes);
+    let from = cluster.world.answers.len();
+    let before = cluster.world.link_bytes;
     for site in 1..study.peers {
         cluster.ask(site)?;
         cluster.world.run_until(cluster.world.now() + ASK_EVERY)?;
@@ -135,6 +137,7 @@ impl Cluster {
         let mut plan = Plan::undisturbed(size);
         plan.delay_max = study.delay_max;
         plan.universe = Some(universe());
+
         for (n, site) in plan.sites.iter_mut().enumerate() {
             site.discovery = false;
             site.addresses = Some(if n < VOTERS {
@@ -158,6 +161,7 @@ impl Cluster {
                 site.start_at = START_EVERY * u32::try_from(n).expect("at most 250 peers");
             }
         }
+
         let setting = Setting {
             seed: study.seed,
             peers: None,
@@ -231,7 +235,9 @@ impl Cluster {
     /// Cuts the network in halves, has both allocate, and heals it.
     fn live_apart(&mut self, outcome: &mut Outcome) -> Result<(), Violation> {
         self.each_cut(Fault::Cut)?;
-        let (from, until) = (self.world.answers.len(), self.world.now() + CUT);
+
+        let from = self.world.answers.len();
+        let until = self.world.now() + CUT;
         while self.world.now() < until {
             for half in 0..2 {
                 let site = 2 * self.rng.random_range(0..self.size / 2) + half;
@@ -239,6 +245,7 @@ impl Cluster {
             }
             self.world.run_until(self.world.now() + CUT_ASK_EVERY)?;
         }
+
         self.each_cut(Fault::Mend)?;
         for answered in &self.world.answers[from..] {
             if let Ok(Answer::Address(_)) = answered.outcome {
@@ -253,9 +260,9 @@ impl Cluster {
     }
 
     fn each_cut(&mut self, fault: impl Fn(usize, usize) -> Fault) -> Result<(), Violation> {
-        for one in (0..self.size).step_by(2) {
-            for two in (1..self.size).step_by(2) {
-                self.world.befall(&fault(one, two))?;
+        for first in (0..self.size).step_by(2) {
+            for second in (1..self.size).step_by(2) {
+                self.world.befall(&fault(first, second))?;
             }
         }
         Ok(())
@@ -269,8 +276,13 @@ fn universe() -> Subnet {
 /// The outcome, as a row of a table.
 pub fn row(study: Study, outcome: &Outcome, wall: Duration) -> String {
     let three = |times: &[f64]| {
-        let of = |share| quantile(times, share);
-        format!("{:.2} / {:.2} / {:.2}", of(0.5), of(0.99), of(1.0))
+        let time_at = |share| quantile(times, share);
+        format!(
+            "{:.2} / {:.2} / {:.2}",
+            time_at(0.5),
+            time_at(0.99),
+            time_at(1.0)
+        )
     };
     let [one, two] = outcome.halves;
     format!(

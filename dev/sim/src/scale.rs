@@ -95,7 +95,8 @@ impl Crowd {
 
     /// Checks that each running peer has routes to exactly the others that run.
     pub fn is_routed(&self) -> Result<(), Violation> {
-        let (running, hosts) = (self.running(), &self.world.hosts);
+        let running = self.running();
+        let hosts = &self.world.hosts;
         for &site in &running {
             let others = running
                 .iter()
@@ -116,7 +117,9 @@ impl Crowd {
     /// Checks routes, and that all have the same names and the same owners in the ring.
     pub fn agrees(&self) -> Result<(), Violation> {
         self.is_routed()?;
-        let (running, hosts) = (self.running(), &self.world.hosts);
+        let running = self.running();
+        let hosts = &self.world.hosts;
+
         let count: usize = running.iter().map(|site| hosts[*site].alive.len()).sum();
         if let Some(site) = running
             .iter()
@@ -124,6 +127,7 @@ impl Crowd {
         {
             return Err(format!("site {site} does not know {count} names"));
         }
+
         let mut rings = running
             .iter()
             .filter_map(|site| Some(hosts[*site].node.as_ref()?.ipam()?.ownership()));
@@ -131,6 +135,7 @@ impl Crowd {
         if rings.any(|ring| ring != first) {
             return Err("the rings differ".to_owned());
         }
+
         self.world.check_names(&[running.into_iter().collect()])
     }
 
@@ -148,7 +153,8 @@ impl Crowd {
 
     /// Cuts or restores all paths between the even and the odd sites.
     pub fn set_partition(&mut self, is_cut: bool) {
-        let (size, network) = (self.world.hosts.len(), &mut self.world.network);
+        let size = self.world.hosts.len();
+        let network = &mut self.world.network;
         for (even, odd) in (0..size)
             .step_by(2)
             .flat_map(|even| (1..size).step_by(2).map(move |odd| (even, odd)))
@@ -166,8 +172,9 @@ impl Crowd {
         &mut self,
         work: impl FnOnce(&mut Self) -> Result<(), Violation>,
     ) -> Result<f64, Violation> {
-        let sent = |world: &World| world.sent.iter().map(|it| it.wire_bytes).sum::<u64>();
-        let (before, start) = (sent(&self.world), self.world.now());
+        let sent = |world: &World| world.sent.iter().map(|sent| sent.wire_bytes).sum::<u64>();
+        let before = sent(&self.world);
+        let start = self.world.now();
         // The figure is that of the control plane.
         self.world.set_traffic(false);
         work(self)?;
@@ -190,8 +197,8 @@ impl Crowd {
             };
             self.world.ask(site, Request::Allocate(request))?;
         }
-        self.until(|it| {
-            (it.world.addresses_used() == expected)
+        self.until(|crowd| {
+            (crowd.world.addresses_used() == expected)
                 .then_some(())
                 .ok_or_else(|| "an allocation waits".to_owned())
         })
@@ -252,13 +259,13 @@ pub fn run(
     );
     report(
         "bytes per second when idle",
-        crowd.traffic(|it| it.pass(30))?,
+        crowd.traffic(|crowd| crowd.pass(30))?,
     );
 
     let mut slowest = [0.0; 2];
     report(
         "bytes per second with an event every 2 s",
-        crowd.traffic(|it| it.churn().map(|it| slowest = it))?,
+        crowd.traffic(|crowd| crowd.churn().map(|times| slowest = times))?,
     );
     report("seconds from a stop until all routes follow", slowest[0]);
     report("seconds from a start until all routes follow", slowest[1]);

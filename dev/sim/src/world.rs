@@ -39,7 +39,7 @@ use requests::Answered;
 
 /// Timer calls in a row that may leave a timer due: more is a busy loop.
 const TIMER_REPEATS_MAX: usize = 8;
-/// Outputs one input may cause, beyond so many per peer.
+/// The outputs that one input may cause, in addition to the allowance per peer.
 const OUTPUTS_MAX: usize = 64;
 /// Outputs per peer one input may cause.
 const OUTPUTS_PER_PEER_MAX: usize = 16;
@@ -154,6 +154,7 @@ impl World {
     pub fn new(plan: &Plan, setting: Setting, trace: Option<Trace>) -> Self {
         let hosts: Vec<_> = plan.sites.iter().cloned().map(Host::new).collect();
         let ips = hosts.iter().enumerate().map(|(n, host)| (host.site.ip, n));
+
         let mut world = Self {
             sites_by_ip: ips.collect(),
             hosts,
@@ -177,6 +178,7 @@ impl World {
             liars: Vec::new(),
             trace,
         };
+
         for (site, host) in plan.sites.iter().enumerate() {
             if host.start_at < Duration::MAX {
                 world.queue.push(host.start_at, Event::Start(site));
@@ -188,7 +190,7 @@ impl World {
         world
     }
 
-    /// Has something befall the cluster now.
+    /// Injects a fault now.
     ///
     /// # Errors
     ///
@@ -197,7 +199,7 @@ impl World {
         self.fault(fault)
     }
 
-    /// Has something befall the cluster later.
+    /// Schedules a fault.
     pub fn schedule(&mut self, after: Duration, fault: Fault) {
         self.queue.push(self.now + after, Event::Fault(fault));
     }
@@ -207,7 +209,7 @@ impl World {
         self.now
     }
 
-    /// Virtual time as it passes for all.
+    /// The global virtual time.
     pub fn instant(&self) -> Instant {
         self.base + self.now
     }
@@ -225,7 +227,7 @@ impl World {
         (ends[end].is_open && far.is_open).then_some((far.site, far.link))
     }
 
-    /// Lets everything happen that is due until `until`.
+    /// Processes all events that are due up to `until`.
     ///
     /// # Errors
     ///
@@ -241,7 +243,7 @@ impl World {
         Ok(())
     }
 
-    /// Takes all faults back: from now on everything passes, and everybody who did not leave runs.
+    /// Undoes all faults: from now on all traffic passes, and every router that did not leave runs.
     ///
     /// # Errors
     ///
@@ -328,12 +330,12 @@ impl World {
                 self.stop(site, Power::Stopped);
             }
             Fault::Restart(site) => return self.start(site),
-            Fault::Cut(one, two) => self.network.cut(one, two),
-            Fault::Mend(one, two) => self.network.mend(one, two),
+            Fault::Cut(first, second) => self.network.cut(first, second),
+            Fault::Mend(first, second) => self.network.mend(first, second),
             Fault::Deafen(from, to) => self.network.deafen(from, to),
             Fault::Undeafen(from, to) => self.network.undeafen(from, to),
-            Fault::BreakLinks(one, two) => {
-                for stream in self.streams.between(one, two) {
+            Fault::BreakLinks(first, second) => {
+                for stream in self.streams.between(first, second) {
                     self.queue.push(self.now, Event::Abort { stream, end: 0 });
                     self.queue.push(self.now, Event::Abort { stream, end: 1 });
                 }
@@ -350,10 +352,10 @@ impl World {
                 let host = &mut self.hosts[site];
                 host.udp_port += u16::from(host.site.hidden);
             }
-            Fault::ShrinkPath(one, two, mtu) => self.network.set_path_mtu(one, two, mtu),
+            Fault::ShrinkPath(first, second, mtu) => self.network.set_path_mtu(first, second, mtu),
             Fault::Weather(weather) => self.network.weather = weather,
-            Fault::Garble(one, two) => self.network.garble(one, two),
-            Fault::Ungarble(one, two) => self.network.ungarble(one, two),
+            Fault::Garble(first, second) => self.network.garble(first, second),
+            Fault::Ungarble(first, second) => self.network.ungarble(first, second),
             Fault::Stranger(site) => return self.stranger(site),
             Fault::Forgery(site) => return self.forgery(site),
             Fault::Lie(site) => return self.lie(site),
@@ -370,15 +372,18 @@ impl World {
         if matches!(host.power, Power::Running | Power::Suspended) || host.has_left {
             return Ok(());
         }
+
         let mut seed = [0; 32];
         self.rng.fill_bytes(&mut seed);
         let now = self.local(site);
         self.trace(|| format!("start {site} {:?}", self.hosts[site].site));
         self.hosts[site].start(self.universe, seed, now)?;
+
         self.traffic.newcomer = site;
         self.drain(site)?;
         self.add_names_again(site)?;
         self.command(site, Command::SetAddresses(vec![self.hosts[site].site.ip]))?;
+
         let texts = self.hosts[site].persisted.clone();
         let launch = &self.hosts[site].site.launch_peers;
         let is_wanted = |n: usize, ip: IpAddr| match &texts {
@@ -392,6 +397,7 @@ impl World {
             .map(|(n, host)| (n, &host.site));
         let wanted = sites.filter(|(n, site)| is_wanted(*n, site.ip));
         let peers = wanted.map(|(_, site)| direct_peer(site)).collect();
+
         self.command(
             site,
             Command::Connect(Connect {
@@ -425,7 +431,8 @@ impl World {
                 stream.ends[end].is_open = false;
             }
         }
-        let (host, now) = (&mut self.hosts[site], self.now);
+        let host = &mut self.hosts[site];
+        let now = self.now;
         if host.power == Power::Suspended {
             host.resume(now);
             host.unseen.clear();
@@ -433,7 +440,7 @@ impl World {
         host.stop(power);
     }
 
-    /// A suspended machine goes on.
+    /// Resumes a suspended machine.
     fn resume(&mut self, site: usize) -> Result<(), Violation> {
         if self.hosts[site].power != Power::Suspended {
             return Ok(());
@@ -453,6 +460,7 @@ impl World {
         if host.run != run || host.armed != Some(self.now) {
             return Ok(());
         }
+
         host.armed = None;
         let _span = self.span(site).entered();
         for _ in 0..TIMER_REPEATS_MAX {
@@ -467,10 +475,11 @@ impl World {
             self.steps += 1;
             self.drain(site)?;
         }
+
         let node = self.hosts[site].node.as_ref().expect("it ran just now");
         Err(format!(
             "site {site} spins on timer {:?}",
-            node.poll_timeout().map(|(_, what)| what)
+            node.poll_timeout().map(|(_, timer)| timer)
         ))
     }
 
@@ -492,13 +501,13 @@ impl World {
         self.check_bounds(site)
     }
 
-    /// Whatever happens to it, what a router keeps is bounded.
+    /// Checks that the state of a router stays bounded, whatever happens to it.
     fn check_bounds(&self, site: usize) -> Result<(), Violation> {
         let node = self.hosts[site].node.as_ref().filter(|_| self.hostile);
         match node.and_then(node::Node::first_limit_exceeded) {
             None => Ok(()),
-            Some((what, count, limit)) => Err(format!(
-                "site {site} keeps {count} {what}, at most {limit} are allowed"
+            Some((collection, count, limit)) => Err(format!(
+                "site {site} keeps {count} {collection}, at most {limit} are allowed"
             )),
         }
     }
@@ -526,7 +535,7 @@ impl World {
     fn drain(&mut self, site: usize) -> Result<(), Violation> {
         let limit = OUTPUTS_MAX + OUTPUTS_PER_PEER_MAX * self.hosts.len();
         let mut done = 0;
-        // What is done may make the node say more.
+        // Carrying out an output may make the node produce more outputs.
         while let Some(node) = self.hosts[site].node.as_mut() {
             if node.turn().is_empty() {
                 return Ok(());
@@ -550,7 +559,7 @@ impl World {
         Ok(())
     }
 
-    /// Makes durable what a node wants kept.
+    /// Persists the records of a node.
     fn keep(&mut self, site: usize, records: Vec<Record>) {
         let host = &mut self.hosts[site];
         for record in records {
@@ -578,7 +587,8 @@ impl World {
             Output::TestRelay(test) => self.test_relay(site, test),
             Output::ReadCounts { link } => {
                 let host = &mut self.hosts[site];
-                let (run, counts) = (host.run, host.forwarder.read_counts(link));
+                let run = host.run;
+                let counts = host.forwarder.read_counts(link);
                 self.queue.push(
                     self.now,
                     Event::Counts {
@@ -622,24 +632,29 @@ impl World {
 
     /// The plaintext tripwire: a tunnel that should be encrypted has a key, at any moment.
     fn check_table(&self, site: usize, table: &ForwardingTable) -> Result<(), Violation> {
-        let us = &self.hosts[site].site;
+        let local_site = &self.hosts[site].site;
         let lanes = table.neighbours.iter().flat_map(|(remote, neighbour)| {
             neighbour.tunnels.iter().map(move |lane| (remote, lane))
         });
+
         for (remote, lane) in lanes {
             let has_key = lane.is_encrypted();
             if self.hostile {
                 // The other end may be anybody.
-                if us.password.is_some() && us.trusted.is_empty() && !has_key {
+                if local_site.password.is_some() && local_site.trusted.is_empty() && !has_key {
                     return Err(format!("site {site} has no key for {remote}"));
                 }
                 continue;
             }
-            let them = self.sites_by_name.get(remote);
-            let them = them.ok_or_else(|| format!("site {site} has a tunnel to nobody"))?;
-            let them = &self.hosts[*them].site;
-            if has_key != us.encrypts(them) {
-                return Err(format!("site {site} has a wrong key state for {}", them.ip));
+            let remote_site = self.sites_by_name.get(remote);
+            let remote_site =
+                remote_site.ok_or_else(|| format!("site {site} has a tunnel to nobody"))?;
+            let remote_site = &self.hosts[*remote_site].site;
+            if has_key != local_site.encrypts(remote_site) {
+                return Err(format!(
+                    "site {site} has a wrong key state for {}",
+                    remote_site.ip
+                ));
             }
         }
         Ok(())
@@ -658,7 +673,7 @@ impl World {
 
 fn by_name(plan: &Plan) -> BTreeMap<PeerName, usize> {
     let names = plan.sites.iter().map(|site| site.name);
-    // Of two with one name the first counts: it is inserted last.
+    // If two sites have the same name, the first one wins because it is inserted last.
     names
         .zip(0..)
         .collect::<Vec<_>>()

@@ -18,7 +18,9 @@ impl Architecture {
 
     /// Returns this machine's.
     pub(crate) fn native() -> Outcome<Self> {
-        let found = Self::ALL.into_iter().find(|it| it.is_native());
+        let found = Self::ALL
+            .into_iter()
+            .find(|architecture| architecture.is_native());
         found.ok_or_else(|| "this needs an x86-64 or arm64 machine".to_owned())
     }
 

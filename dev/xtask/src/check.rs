@@ -12,6 +12,7 @@ pub(crate) fn run() -> ExitCode {
         ("tidy", || crate::tidy::run() == ExitCode::SUCCESS),
         ("clippy", has_no_lints),
     ];
+
     let mut failed = Vec::new();
     for (name, check) in checks {
         println!("== {name}");
@@ -21,6 +22,7 @@ pub(crate) fn run() -> ExitCode {
         }
         println!("{name} took {watch}");
     }
+
     if failed.is_empty() {
         println!("all checks passed");
         return ExitCode::SUCCESS;

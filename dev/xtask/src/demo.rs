@@ -73,6 +73,7 @@ impl Wish {
         let mut wish = Self::default();
         let rest = arguments.strip_prefix(&["kubernetes"]);
         wish.kubernetes = rest.is_some();
+
         let mut options = Options::of(rest.unwrap_or(arguments));
         while let Some(name) = options.next_name() {
             match name {
@@ -83,6 +84,7 @@ impl Wish {
                 _ => return options.unknown(),
             }
         }
+
         let is_word = |name: &String| {
             (1..=NAME_CHARACTERS_MAX).contains(&name.len())
                 && name.bytes().all(|byte| byte.is_ascii_alphanumeric())
@@ -114,6 +116,7 @@ fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
     let watch = Stopwatch::start();
     let interrupted = notice_signals().map_err(|error| format!("signals: {error}"))?;
     let is_interrupted = || interrupted.load(Ordering::Relaxed);
+
     let testbed = wish.testbed();
     let _lock = lock(&testbed)?;
     claim(&directory(&testbed))?;
@@ -123,15 +126,18 @@ fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
             wish.removal()
         ));
     }
+
     remove(&testbed, None)?;
     if wish.remove {
         say("The demo has been removed.");
         return Ok(ExitCode::SUCCESS);
     }
+
     install(is_interrupted)?;
     if wish.kubernetes && !is_interrupted() {
         kubernetes::install()?;
     }
+
     let mut player = apart(&[&["play"], arguments].concat());
     let mut player = (player.stdin(Stdio::piped()).spawn()).map_err(|error| error.to_string())?;
     let has_worked = loop {
@@ -140,12 +146,14 @@ fn direct(wish: &Wish, arguments: &[&str]) -> Outcome<ExitCode> {
             status => break matches!(status, Ok(Some(status)) if status.success()),
         }
     };
+
     if is_interrupted() {
-        // At once, so that it does not talk on.
+        // Kill the player at once, so that it prints nothing more.
         let _ = player.kill();
         let _ = player.wait();
         say("Interrupted. Cleaning up.");
     }
+
     if is_interrupted() || !has_worked || !wish.keep {
         remove(&testbed, Some(player.id()))?;
         say("All daemons are stopped, and everything that the demo created has been removed.");
@@ -212,7 +220,7 @@ fn apart(arguments: &[&str]) -> Command {
 fn remove(testbed: &str, group: Option<u32>) -> Outcome<()> {
     let mut sweeper = apart(&["sweep", testbed]);
     sweeper.args(group.map(|group| group.to_string()));
-    // A signal can hit it in the moment before it has left our group.
+    // A signal can hit the sweeper just before it leaves our process group.
     if (0..3).any(|_| sweeper.status().is_ok_and(|status| status.success())) {
         Ok(())
     } else {
@@ -223,7 +231,7 @@ fn remove(testbed: &str, group: Option<u32>) -> Outcome<()> {
 fn play(wish: &Wish) -> Outcome<ExitCode> {
     let testbed = wish.testbed();
     thread::spawn(move || {
-        // Nothing is ever written: this returns if who started us was killed, and cannot tidy up.
+        // Nothing is ever written: the read returns if our parent was killed and cannot clean up.
         let _ = io::stdin().read(&mut [0]);
         let _ = remove(&testbed, Some(process::id()));
     });

@@ -48,7 +48,10 @@ pub(crate) fn run_arm64(arguments: &[&str]) -> ExitCode {
 }
 
 fn arm64(arguments: &[&str]) -> Outcome<()> {
-    let (mut only, mut weft, mut peer) = (None, None, None);
+    let mut only = None;
+    let mut weft = None;
+    let mut peer = None;
+
     let mut options = Options::of(arguments);
     while let Some(name) = options.next_name() {
         match name {
@@ -61,9 +64,11 @@ fn arm64(arguments: &[&str]) -> Outcome<()> {
             _ => return options.unknown(),
         }
     }
+
     if only != Some("unit") {
         lab::privileges::require()?;
     }
+
     setup::require(setup::FOR_PACKAGES)?;
     let pins = Pins::locked()?;
     if only != Some("machine") {
@@ -72,6 +77,7 @@ fn arm64(arguments: &[&str]) -> Outcome<()> {
     if only == Some("unit") {
         return Ok(());
     }
+
     let weft = weft.map_or_else(
         || Architecture::Arm64.build_weft(Profile::Release, &pins, IMAGE),
         Ok,
@@ -80,6 +86,7 @@ fn arm64(arguments: &[&str]) -> Outcome<()> {
         || Architecture::native()?.build_weft(Profile::Release, &pins, IMAGE),
         Ok,
     )?;
+
     boot(
         Architecture::Arm64,
         &[(weft, "release/weft".to_owned())],
@@ -122,10 +129,8 @@ fn boot(architecture: Architecture, files: &[(PathBuf, String)], peer: &Path) ->
         CURRENT.version,
         architecture.name()
     );
-    let (guest, script) = (
-        Guest::get(architecture, CURRENT)?,
-        format!("{LINE}\n{SCRIPT}"),
-    );
+    let guest = Guest::get(architecture, CURRENT)?;
+    let script = format!("{LINE}\n{SCRIPT}");
     let system = system(architecture)?;
     let root = Tree::new(system.with_extension("copy"))?;
     output(command("cp").arg("-alT").args([&system, &root.0]))?;
@@ -140,7 +145,8 @@ fn boot(architecture: Architecture, files: &[(PathBuf, String)], peer: &Path) ->
 /// Returns a directory with Debian's programs, which is kept for later runs.
 fn system(architecture: Architecture) -> Outcome<PathBuf> {
     let root = workspace_root().join(format!("target/vm/system-{}", architecture.name()));
-    let (stamp, wanted) = (root.join("packages"), PACKAGES.join(" "));
+    let stamp = root.join("packages");
+    let wanted = PACKAGES.join(" ");
     if !fs::read_to_string(&stamp).is_ok_and(|have| have == wanted) {
         println!("    fetching Debian {SUITE} into {}", root.display());
         let _ = fs::remove_dir_all(&root);

@@ -36,6 +36,7 @@ impl Plan {
             writes: false,
             targets: Vec::new(),
         };
+
         let mut words = words.iter();
         while let Some(word) = words.next() {
             match *word {
@@ -72,8 +73,10 @@ fn run(plan: &Plan) -> Result<(), String> {
             known.join(", ")
         ));
     }
+
     check_tools()?;
     let is_wanted = |target: &&String| plan.targets.is_empty() || plan.targets.contains(target);
+
     let mut failed = Vec::new();
     for target in known.iter().filter(is_wanted) {
         println!("building {target}, then fuzzing it for {} s", plan.seconds);
@@ -89,6 +92,7 @@ fn run(plan: &Plan) -> Result<(), String> {
             println!("{target}: {}", keep(target)?);
         }
     }
+
     if failed.is_empty() {
         Ok(())
     } else {
@@ -160,6 +164,7 @@ fn fuzz(target: &str, seconds: u64) -> Result<String, String> {
             .into_iter()
             .filter(|d| d.is_dir()),
     );
+
     let time = format!("-max_total_time={seconds}");
     let mut flags = vec![time.as_str(), "-print_final_stats=1", INPUT_BYTES_MAX];
     flags.extend(LIMITS);
@@ -167,6 +172,7 @@ fn fuzz(target: &str, seconds: u64) -> Result<String, String> {
         .stdout(Stdio::inherit())
         .output()
         .map_err(|error| format!("cargo: {error}"))?;
+
     let said = String::from_utf8_lossy(&output.stderr);
     if output.status.success() {
         Ok(summary(&said))
@@ -205,6 +211,7 @@ fn keep(target: &str) -> Result<String, String> {
     let _ = fs::remove_dir_all(&smaller);
     fs::create_dir_all(&smaller).map_err(text)?;
     fs::create_dir_all(&corpus).map_err(text)?;
+
     let found = scratch(target)?;
     let merged = engine(
         target,
@@ -216,15 +223,19 @@ fn keep(target: &str) -> Result<String, String> {
     if !merged.is_ok_and(|status| status.success()) {
         return Err(format!("{target}: the corpus cannot be made smaller"));
     }
+
     let mut inputs: Vec<(u64, PathBuf)> = fs::read_dir(&smaller)
         .map_err(text)?
         .filter_map(Result::ok)
         .filter_map(|entry| Some((entry.metadata().ok()?.len(), entry.path())))
         .collect();
     inputs.sort();
+
     fs::remove_dir_all(&corpus).map_err(text)?;
     fs::create_dir_all(&corpus).map_err(text)?;
-    let (mut files, mut bytes) = (0, 0);
+
+    let mut files = 0;
+    let mut bytes = 0;
     for (length, path) in inputs {
         if files == KEPT_FILES_MAX || bytes + length > KEPT_BYTES_MAX {
             break;

@@ -92,6 +92,7 @@ impl Plan {
             weft: None,
             asleep: ASLEEP,
         };
+
         let mut options = Options::of(arguments);
         while let Some(name) = options.next_name() {
             match name {
@@ -163,17 +164,21 @@ impl Plan {
     /// The scripts that have another's program as a peer, on one kernel.
     fn run_with_peers(&self, weft: &Path, xtask: &Path) -> Outcome<Vec<Report>> {
         let version = MIXED.version;
-        let (guest, mut reports) = (Guest::get(Architecture::Amd64, MIXED)?, Vec::new());
+        let guest = Guest::get(Architecture::Amd64, MIXED)?;
+        let mut reports = Vec::new();
+
         if self.runs("wireguard") {
             println!("\n== with the WireGuard of kernel {version}, emulated");
             reports.push(run_script(
                 &mut guest.command(&Load::new(WIREGUARD, weft, xtask), 0)?,
             )?);
         }
+
         let Some(original) = weaver::path() else {
             println!("\nskipped: kernels between Weft and originals; {PEER} names none");
             return Ok(reports);
         };
+
         let all = [
             ("mixes", "in clear", "", MIXES),
             ("mixes", "by IPsec", "yes", MIXES),
@@ -254,7 +259,7 @@ fn run_script(command: &mut Command) -> Outcome<Report> {
         println!("    {}", line.trim_end());
         report.read_line(line.trim_end());
     }
-    // What it has to say is said, and an emulated machine has no exit code.
+    // All output has been read, and an emulated machine has no exit code.
     let _ = child.wait();
     report.time = watch.to_string();
     Ok(report)
@@ -274,7 +279,7 @@ impl Report {
             ("kernel", version) => version.clone_into(&mut self.version),
             ("ok", _) => self.passed += 1,
             ("PASS", "") => self.failure = None,
-            ("FAIL", what) => self.failure = Some(what.to_owned()),
+            ("FAIL", reason) => self.failure = Some(reason.to_owned()),
             _ => {}
         }
     }

@@ -34,7 +34,10 @@ pub(crate) fn run_package(arguments: &[&str]) -> ExitCode {
 }
 
 fn package(arguments: &[&str]) -> Outcome<()> {
-    let (mut given, mut into, mut is_checked) = (None, workspace_root().join("target/dist"), false);
+    let mut given = None;
+    let mut into = workspace_root().join("target/dist");
+    let mut is_checked = false;
+
     let mut options = Options::of(arguments);
     while let Some(name) = options.next_name() {
         match name {
@@ -44,10 +47,12 @@ fn package(arguments: &[&str]) -> Outcome<()> {
             _ => return options.unknown(),
         }
     }
+
     setup::require(setup::FOR_PACKAGES)?;
     if is_checked {
         setup::require(setup::FOR_PACKAGE_CHECKS)?;
     }
+
     let origin = Origin::find(Architecture::native()?)?;
     let pins = available_pins(origin.architecture)?;
     let build = || {
@@ -55,12 +60,14 @@ fn package(arguments: &[&str]) -> Outcome<()> {
             .architecture
             .build_weft(Profile::Release, &pins, IMAGE)
     };
+
     let core = core(&given.clone().map_or_else(build, Ok)?, &origin, &into)?;
     let files = [
         deb::build(&system::files(&core, &origin)?, &origin, &into)?,
         Image::new(&core, &origin, &pins)?.save_for_docker(IMAGE, &into)?,
     ];
     print_sizes(&files)?;
+
     if is_checked {
         if given.is_none() {
             check::names_its_commit(&core.0.join("usr/bin/weft"))?;

@@ -53,8 +53,11 @@ impl Pins {
 
     /// Returns the packages that the mirror has now.
     pub(crate) fn current(architectures: &[Architecture]) -> Outcome<Self> {
-        let (mirror, suite) = (format!("{MIRROR}-security"), format!("{SUITE}-security"));
-        let (sources, mut packages) = ([(MIRROR, SUITE), (&mirror, &suite)], Vec::new());
+        let mirror = format!("{MIRROR}-security");
+        let suite = format!("{SUITE}-security");
+        let sources = [(MIRROR, SUITE), (&mirror, &suite)];
+        let mut packages = Vec::new();
+
         for &architecture in architectures {
             let scratch = cache().join(format!("apt-{}", std::process::id()));
             let apt = Apt::new(&scratch, Some(architecture.name()), &sources)?;
@@ -67,6 +70,7 @@ impl Pins {
             }
         }
         packages.sort_by_key(|pin| (pin.architecture.name(), pin.name().to_owned()));
+
         let time = output(command("date").args(["-u", "+%Y%m%dT%H%M%SZ"]))?;
         let time = time.trim().to_owned();
         Ok(Self { time, packages })
@@ -87,11 +91,15 @@ impl Pins {
     }
 
     fn parse(text: &str) -> Outcome<Self> {
-        let (mut time, mut packages) = (String::new(), Vec::new());
+        let mut time = String::new();
+        let mut packages = Vec::new();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
             let words = Vec::from_iter(line.split_whitespace());
             let mut all = Architecture::ALL.into_iter();
-            match (all.find(|it| words.first() == Some(&it.name())), &words[..]) {
+            match (
+                all.find(|architecture| words.first() == Some(&architecture.name())),
+                &words[..],
+            ) {
                 (None, ["time", value]) => (*value).clone_into(&mut time),
                 (Some(architecture), [_, sha256, path]) => packages.push(Pin {
                     architecture,
@@ -184,10 +192,9 @@ fn download(addresses: &[String], hash: &str, file: &Path) -> Outcome<()> {
     if sha256(file).is_ok_and(|found| found == hash) {
         return Ok(());
     }
-    let (part, mut errors) = (
-        file.with_extension(format!("{}.part", std::process::id())),
-        Vec::new(),
-    );
+
+    let part = file.with_extension(format!("{}.part", std::process::id()));
+    let mut errors = Vec::new();
     for address in addresses {
         let mut curl = command("curl");
         curl.args(["-fsSL", "--retry", "2", "--create-dirs", address, "-o"]);
@@ -199,6 +206,7 @@ fn download(addresses: &[String], hash: &str, file: &Path) -> Outcome<()> {
             Err(error) => errors.push(error),
         }
     }
+
     let _ = fs::remove_file(part);
     Err(errors.join("\n"))
 }
@@ -213,7 +221,7 @@ mod tests {
         let [amd64, arm64] = Architecture::ALL.map(|architecture| {
             let files = pins.of(architecture).map(Pin::file_name);
             // Debian sometimes rebuilds a package for one architecture, and then appends `+bN`.
-            Vec::from_iter(files.map(|it| it.rsplit_once('_').unwrap().0.split("+b").next()))
+            Vec::from_iter(files.map(|file| file.rsplit_once('_').unwrap().0.split("+b").next()))
         });
         assert_eq!(amd64, arm64);
         for name in PROGRAMS.into_iter().chain([BASE, C_LIBRARY, "libc6"]) {

@@ -52,8 +52,10 @@ pub(crate) fn run(arguments: &[&str]) -> ExitCode {
 
 impl Plan {
     fn read(arguments: &[&str]) -> Outcome<Self> {
-        let (mut plan, mut options) = (Self::default(), Options::of(arguments));
+        let mut plan = Self::default();
+        let mut options = Options::of(arguments);
         IMAGE.clone_into(&mut plan.repository);
+
         while let Some(name) = options.next_name() {
             match name {
                 "--image" => plan.repository = repository(options.value()?)?,
@@ -73,7 +75,7 @@ impl Plan {
     }
 
     fn run(&self) -> Outcome<()> {
-        // Whatever can fail early does so before an hour of compiling.
+        // Run the steps that can fail early before the hour of compiling.
         let notes = notes::of_this_version(self.tag.as_deref())?;
         setup::require(setup::FOR_PACKAGES)?;
         setup::require(setup::FOR_RELEASE)?;
@@ -84,7 +86,9 @@ impl Plan {
             setup::require(setup::FOR_PACKAGE_CHECKS)?;
             setup::require(setup::FOR_EMULATED_SYSTEMS)?;
         }
-        let (helm, syft, pins) = (tool("helm", &HELM)?, tool("syft", &SYFT)?, Pins::locked()?);
+        let helm = tool("helm", &HELM)?;
+        let syft = tool("syft", &SYFT)?;
+        let pins = Pins::locked()?;
         let origins: Vec<_> = Architecture::ALL
             .into_iter()
             .map(Origin::find)
@@ -95,10 +99,8 @@ impl Plan {
         }
 
         let dist = workspace_root().join("target/dist");
-        let (work, files) = (
-            Tree::new(dist.join("work"))?,
-            Tree::new(dist.join("release.part"))?,
-        );
+        let work = Tree::new(dist.join("work"))?;
+        let files = Tree::new(dist.join("release.part"))?;
         let mut images = Vec::new();
         for origin in &origins {
             let core = package::core(&self.binary(origin.architecture, &pins)?, origin, &work.0)?;
@@ -130,24 +132,27 @@ impl Plan {
     }
 
     fn binary(&self, architecture: Architecture, pins: &Pins) -> Outcome<PathBuf> {
-        let Some((_, given)) = self.given.iter().find(|(it, _)| *it == architecture) else {
+        let Some((_, given)) = self
+            .given
+            .iter()
+            .find(|(candidate, _)| *candidate == architecture)
+        else {
             return architecture.build_weft(Profile::Dist, pins, &self.repository);
         };
         let version = output(architecture.command(given).args(["version", "--json"]));
         if libraries(given).is_empty()
-            && version.is_ok_and(|it| it.contains(&format!("\"{VERSION}\"")))
+            && version.is_ok_and(|version| version.contains(&format!("\"{VERSION}\"")))
         {
             return Ok(given.clone());
         }
-        let (given, name) = (given.display(), architecture.name());
+        let given = given.display();
+        let name = architecture.name();
         Err(format!("{given} is not a static weft {VERSION} for {name}"))
     }
 
     fn manifests(&self, image: &Image<'_>, files: &Tree) -> Outcome<()> {
-        let (program, name) = (
-            image.root.0.join("usr/bin/weft"),
-            format!("{}:{VERSION}", self.repository),
-        );
+        let program = image.root.0.join("usr/bin/weft");
+        let name = format!("{}:{VERSION}", self.repository);
         for (file, options) in MANIFESTS {
             let mut weft = image.origin.architecture.command(&program);
             weft.args(["kube", "manifest", "--image", &name])
@@ -165,10 +170,9 @@ impl Plan {
                 .arg("-rLT")
                 .args([&workspace_root().join("packaging/helm/weft"), &chart.0]),
         )?;
-        let (values, line) = (
-            chart.shell("cat values.yaml")?,
-            format!("\n  repository: {IMAGE}\n"),
-        );
+
+        let values = chart.shell("cat values.yaml")?;
+        let line = format!("\n  repository: {IMAGE}\n");
         if values.matches(&line).count() != 1 {
             return Err(format!(
                 "the chart's values.yaml lacks the line `{}`",
@@ -179,6 +183,7 @@ impl Plan {
             "values.yaml",
             values.replace(&line, &format!("\n  repository: {}\n", self.repository)),
         )?;
+
         chart.settle(origin)?;
         output(
             command(helm)
@@ -241,11 +246,13 @@ fn archive(core: &Tree, origin: &Origin, into: &Path) -> Outcome<()> {
 
 /// Lists the image's Debian packages and the binary's crates in SPDX. The binary's C library is the image's `libc6`.
 fn bill_of_materials(syft: &Path, image: &Image<'_>, into: &Path) -> Outcome<()> {
-    let (architecture, tree) = (image.origin.architecture, image.root.branch("scanned")?);
+    let architecture = image.origin.architecture;
+    let tree = image.root.branch("scanned")?;
     tree.write(
         "usr/share/doc/weft/Cargo.lock",
         notices::lock_file(architecture)?,
     )?;
+
     let file = into.join(format!("weft-{VERSION}-{}.spdx.json", architecture.name()));
     let mut scan = command(syft);
     scan.args([
@@ -272,10 +279,8 @@ fn try_files(release: &Path, helm: &Path) -> Outcome<()> {
     copy.shell(&format!(
         "tar -xf weft-{VERSION}-linux-{native}.tar.gz --strip-components=1"
     ))?;
-    let (weft, deb) = (
-        copy.0.join("weft"),
-        copy.0.join(format!("weft_{VERSION}_{native}.deb")),
-    );
+    let weft = copy.0.join("weft");
+    let deb = copy.0.join(format!("weft_{VERSION}_{native}.deb"));
     check::lint(&deb)?;
     check::install_in_fresh_root(&deb, &copy.0)?;
     cluster::install(&copy.0, &weft, helm)?;

@@ -52,7 +52,9 @@ impl Architecture {
     pub(crate) fn configure(self, cargo: &mut Command, pins: &Pins) -> Outcome<()> {
         self.install_tools()?;
         let library = pins.c_library(self)?;
-        let (library, machine) = (library.display(), self.machine());
+        let library = library.display();
+        let machine = self.machine();
+
         let mut flags = vec![
             "-Ctarget-feature=+crt-static".to_owned(),
             "-Clink-arg=-Wl,--build-id=none".to_owned(),
@@ -62,10 +64,11 @@ impl Architecture {
         ];
         if !self.is_native() {
             let sysroot = self.standard_library()?;
-            flags.extend(sysroot.map(|it| format!("--sysroot={}", it.display())));
+            flags.extend(sysroot.map(|path| format!("--sysroot={}", path.display())));
             cargo.env(self.variable("LINKER"), self.tool("gcc"));
             cargo.env(self.variable("RUNNER"), format!("qemu-{machine}"));
         }
+
         cargo.args(["--target", &self.target()]);
         cargo.env("CARGO_ENCODED_RUSTFLAGS", flags.join("\x1f"));
         Ok(())
@@ -79,13 +82,15 @@ impl Architecture {
 
     /// Gets Rust's standard library for it from rustup. Where rustup cannot download it, this builds it, and returns its sysroot.
     fn standard_library(self) -> Outcome<Option<PathBuf>> {
-        let (target, rustc) = (self.target(), || without_package_variables("rustc"));
+        let target = self.target();
+        let rustc = || without_package_variables("rustc");
         let installed = output(rustc().args(["--print=target-libdir", "--target", &target]))?;
         if Path::new(installed.trim()).is_dir() {
             return Ok(None);
         }
         let sysroot = workspace_root().join("target/cross").join(&target);
-        let (stamp, version) = (sysroot.join("version"), output(rustc().arg("--version"))?);
+        let stamp = sysroot.join("version");
+        let version = output(rustc().arg("--version"))?;
         if fs::read_to_string(&stamp).is_ok_and(|built| built == version) {
             return Ok(Some(sysroot));
         }
@@ -101,7 +106,8 @@ impl Architecture {
     }
 
     fn build_standard_library(self, sysroot: &Path) -> Outcome<()> {
-        let (source, target) = (RUST_SOURCE.get()?, self.target());
+        let source = RUST_SOURCE.get()?;
+        let target = self.target();
         let mut build = cargo(&[
             "build",
             "--locked",

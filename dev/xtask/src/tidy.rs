@@ -323,7 +323,7 @@ fn check_shape(place: &Place<'_>, source: &Source) -> Vec<(usize, String)> {
         rules.push((1, "the module does not open with `//!`".to_owned()));
     }
 
-    // Comments and blank lines do not count, so that nobody saves on them.
+    // Comments and blank lines do not count, so that nobody removes them to meet the limit.
     let code_lines = source.code.lines().filter(|line| !line.trim().is_empty());
     let lines = code_lines.count();
     if lines > FILE_LINES_MAX {

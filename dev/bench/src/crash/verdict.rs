@@ -72,9 +72,13 @@ impl Verdict {
     /// Counts the datagrams that were lost between two hosts while no fault struck either.
     fn lost_by_bystanders(&self) -> usize {
         let is_explained = |probe: usize, sent: f64| {
-            let mut outages = self.outages.iter().filter(|(of, _)| *of == probe);
-            outages
-                .any(|(_, it)| (it.start - MARGINS_SECS.0..it.end + MARGINS_SECS.1).contains(&sent))
+            let mut outages = self
+                .outages
+                .iter()
+                .filter(|(affected, _)| *affected == probe);
+            outages.any(|(_, outage)| {
+                (outage.start - MARGINS_SECS.0..outage.end + MARGINS_SECS.1).contains(&sent)
+            })
         };
         let lost = self.cross.iter().enumerate().map(|(probe, (_, heard))| {
             let times = heard.lost_secs.iter();

@@ -36,7 +36,7 @@ impl<'a> Waiter<'a> {
 
     /// Waits until each host of the group has routes to all of the group, and to no other peer.
     pub(super) fn routes(&self, group: &[&Member], since: Stopwatch) -> Outcome<String> {
-        let expected = BTreeSet::from_iter(group.iter().map(|it| it.host.peer_name()));
+        let expected = BTreeSet::from_iter(group.iter().map(|member| member.host.peer_name()));
         self.each("routes", group.iter().copied(), since, |member| {
             compare(
                 member,

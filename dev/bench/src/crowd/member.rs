@@ -64,8 +64,12 @@ impl Member {
         ];
         if let Some(program) = &self.weaver {
             arguments.extend([weaver::DNS_LISTEN, "127.0.0.1:53", &peer]);
-            let child =
-                weaver::spawn_on(&self.host, (program, Setting::Alone), &arguments, |it| it)?;
+            let child = weaver::spawn_on(
+                &self.host,
+                (program, Setting::Alone),
+                &arguments,
+                |command| command,
+            )?;
             self.pid.set(Some(child.id()));
             self.weaver_process.get_or_init(|| Running(child));
             return try_for("Weave Net to start", LONG, || self.get("/status")).map(drop);
@@ -163,6 +167,10 @@ impl Member {
 
 /// Parses an address that may have a prefix length.
 pub(super) fn parse_address(text: &str) -> Outcome<Ipv4Addr> {
-    let address = text.trim().split('/').next().and_then(|it| it.parse().ok());
+    let address = text
+        .trim()
+        .split('/')
+        .next()
+        .and_then(|address| address.parse().ok());
     address.ok_or_else(|| format!("expected an address, but got {text:?}"))
 }

@@ -96,7 +96,8 @@ impl Life {
             return None;
         }
         let count = grown.len() as f64;
-        let mean = |of: fn(&(f64, f64)) -> f64| grown.iter().map(of).sum::<f64>() / count;
+        let mean =
+            |coordinate: fn(&(f64, f64)) -> f64| grown.iter().map(coordinate).sum::<f64>() / count;
         let (mean_at, mean_kib) = (mean(|s| s.0), mean(|s| s.1));
         let covariance: f64 = grown
             .iter()

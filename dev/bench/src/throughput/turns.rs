@@ -40,8 +40,11 @@ impl Together {
 
     /// The value of a lane, and that divided by the other's; not a number for one that took no turns.
     pub(super) fn beside(&self, lane: &Lane<'_>, other: Variant) -> [f64; 2] {
-        let of = |name| self.0.get(name).copied().unwrap_or(f64::NAN);
-        [of(lane.name), of(lane.name) / of(other.name())]
+        let value_of = |name| self.0.get(name).copied().unwrap_or(f64::NAN);
+        [
+            value_of(lane.name),
+            value_of(lane.name) / value_of(other.name()),
+        ]
     }
 }
 

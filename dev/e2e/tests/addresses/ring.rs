@@ -79,11 +79,11 @@ fn stop_and_forget(host: &Host) {
 }
 
 /// How much of the ring a peer owns by the word of a host.
-fn share(host: &Host, of: &Host) -> u64 {
+fn share(host: &Host, owner: &Host) -> u64 {
     let status = host.status("ipam");
     let line = status
         .lines()
-        .find(|line| line.starts_with(&of.peer_name()));
+        .find(|line| line.starts_with(&owner.peer_name()));
     let count = line.and_then(|line| line.split(')').nth(1)?.split_whitespace().next());
     count.and_then(|count| count.parse().ok()).unwrap_or(0)
 }

@@ -60,7 +60,9 @@ fn wait_connection(host: &Host, is_wanted: impl Fn(&Connection) -> bool) -> Conn
         let status: Status =
             serde_json::from_str(&host.weft(&["status", "--json"]).ok()).expect("a status");
         let mut all = status.connections.into_iter();
-        let found = all.find(|it| it.nickname.as_deref() == Some("b") && it.tunnel.is_some());
+        let found = all.find(|connection| {
+            connection.nickname.as_deref() == Some("b") && connection.tunnel.is_some()
+        });
         found.filter(&is_wanted).ok_or_else(|| host.log())
     })
 }
@@ -74,8 +76,11 @@ fn lossy_udp_gives_way_to_the_tcp_tunnel() {
     let _traffic = Background::start(&from, "ping", &["-i", "0.1", TO]);
     lose(&hosts[1], "ip protocol udp");
     wait_trouble(&hosts[0], "packet-loss");
-    wait_connection(&hosts[0], |it| {
-        it.tunnel.as_ref().is_some_and(|it| it.kind == "tcp")
+    wait_connection(&hosts[0], |connection| {
+        connection
+            .tunnel
+            .as_ref()
+            .is_some_and(|tunnel| tunnel.kind == "tcp")
     });
     assert_eq!(ping(&from.namespace, TO, 50, &[]).received, 50);
     let said = wait_trouble(&hosts[0], "packet-loss");
@@ -98,9 +103,9 @@ fn a_path_that_loses_everything_alike_is_shown_and_gives_way_to_a_relay() {
     wait_for("ping to show the loss", || {
         let said = hosts[0].weft(&["ping", "b", "--json"]).out;
         let pinged: Ping = serde_json::from_str(&said).expect("a ping");
-        let loss = pinged.tunnel.and_then(|it| it.loss);
-        let percent = loss.map(|it| it.probes_lost * 100 / it.probes_sent);
-        let is_right = percent.is_some_and(|it| (15..=45).contains(&it));
+        let loss = pinged.tunnel.and_then(|tunnel| tunnel.loss);
+        let percent = loss.map(|loss| loss.probes_lost * 100 / loss.probes_sent);
+        let is_right = percent.is_some_and(|percent| (15..=45).contains(&percent));
         is_right.then_some(()).ok_or(said)
     });
     wait_for("explain to show the loss", || {
@@ -118,16 +123,16 @@ fn a_path_that_loses_everything_alike_is_shown_and_gives_way_to_a_relay() {
 
     hosts[2].join(&[&hosts[0], &hosts[1]]);
     // While the tunnel has failed for a moment, the relay is used without that reason.
-    wait_connection(&hosts[0], |it| {
-        it.relay.is_some() && it.relay_reason.as_deref() == Some("packet-loss")
+    wait_connection(&hosts[0], |connection| {
+        connection.relay.is_some() && connection.relay_reason.as_deref() == Some("packet-loss")
     });
     wait_for("the relay to carry every ping", || {
         let pings = ping(&from.namespace, TO, 50, &[]);
         (pings.received == 50).then_some(()).ok_or(pings.text)
     });
     hosts[2].kill_everything();
-    wait_connection(&hosts[0], |it| {
-        it.relay.is_none() && it.state == "established"
+    wait_connection(&hosts[0], |connection| {
+        connection.relay.is_none() && connection.state == "established"
     });
     wait_ping(&from.namespace, TO);
 }
@@ -151,7 +156,7 @@ fn a_full_link_is_called_that_and_kept() {
         .tunnel
         .expect("a tunnel");
     assert_eq!(tunnel.reason.as_deref(), Some("preferred"));
-    assert!(tunnel.loss.is_some_and(|it| it.is_full()));
+    assert!(tunnel.loss.is_some_and(|loss| loss.is_full()));
 }
 
 #[test]

@@ -38,7 +38,11 @@ fn join_and_restart(lab: &Lab, prepare: impl Fn(usize, &Host) -> Vec<&'static st
     }
     std::thread::sleep(CONVERGENCE);
 
-    let ends = Vec::from_iter(containers.iter().map(|(it, at)| (&it.namespace, *at)));
+    let ends = Vec::from_iter(
+        containers
+            .iter()
+            .map(|(container, at)| (&container.namespace, *at)),
+    );
     let traffic = Copies::start(&ends, Pattern::Everything, Duration::from_millis(20));
     let traffic = traffic.expect("the containers are attached");
     let settle = || {

@@ -24,7 +24,8 @@ fn findings(host: &Host, before: &str, flags: &str) -> (Vec<String>, i32) {
         .into_iter()
         .flat_map(|check| check.findings);
     (
-        all.map(|it| format!("[{}] {}", it.id, it.what)).collect(),
+        all.map(|finding| format!("[{}] {}", finding.id, finding.what))
+            .collect(),
         answer.code,
     )
 }
@@ -33,9 +34,12 @@ fn findings(host: &Host, before: &str, flags: &str) -> (Vec<String>, i32) {
 fn expect(host: &Host, (before, flags): (&str, &str), wanted: &[&str], code: i32) {
     wait_for(&format!("{wanted:?}"), || {
         let (mut found, status) = findings(host, before, flags);
-        found.retain(|it| wanted.contains(&STOPPED) || !it.contains(STOPPED));
+        found.retain(|finding| wanted.contains(&STOPPED) || !finding.contains(STOPPED));
         let is_right = found.len() == wanted.len()
-            && found.iter().zip(wanted).all(|(it, text)| it.contains(text));
+            && found
+                .iter()
+                .zip(wanted)
+                .all(|(finding, text)| finding.contains(text));
         (is_right && status == code)
             .then_some(())
             .ok_or_else(|| format!("{status} {found:?}"))

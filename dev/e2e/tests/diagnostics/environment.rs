@@ -18,14 +18,15 @@ fn troubles(host: &Host) -> Vec<String> {
         status
             .troubles
             .iter()
-            .map(|it| format!("[{}] {}", it.id, it.what)),
+            .map(|finding| format!("[{}] {}", finding.id, finding.what)),
     )
 }
 
 fn assert_evidence(host: &Host, id: &str, words: &str) {
     let all = troubles(host);
     assert!(
-        all.iter().any(|it| it.contains(id) && it.contains(words)),
+        all.iter()
+            .any(|finding| finding.contains(id) && finding.contains(words)),
         "{all:?}"
     );
 }
@@ -38,7 +39,9 @@ fn overlap_severity(host: &Host) -> Option<String> {
         .checks
         .into_iter()
         .flat_map(|check| check.findings);
-    findings.find(|it| it.id == "route-overlap")?.severity
+    findings
+        .find(|finding| finding.id == "route-overlap")?
+        .severity
 }
 
 #[test]

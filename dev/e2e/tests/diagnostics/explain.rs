@@ -66,17 +66,17 @@ impl Network {
                 .iter()
                 .find(|step| step.result == Verdict::Stopped)
             {
-                Some(it)
-                    if (&*it.kind, &*it.at, it.back) == (kind, at, back)
-                        && it.detail.contains(detail) =>
+                Some(step)
+                    if (&*step.kind, &*step.at, step.back) == (kind, at, back)
+                        && step.detail.contains(detail) =>
                 {
                     Ok(())
                 }
                 // A busy machine loses probes, and a tunnel that has just failed is found in several ways.
-                Some(it)
-                    if !["tunnel", "mtu"].contains(&&*it.kind)
+                Some(step)
+                    if !["tunnel", "mtu"].contains(&&*step.kind)
                         && kind != "tunnel"
-                        && it.guess.is_none() =>
+                        && step.guess.is_none() =>
                 {
                     panic!("{explanation:#?}")
                 }
@@ -128,7 +128,7 @@ fn firewalls(net: &Network) {
     let (web, db, [a, _, c, ..]) = (
         &net.web.namespace,
         &net.db.namespace,
-        net.hosts.each_ref().map(|it| &it.namespace),
+        net.hosts.each_ref().map(|host| &host.namespace),
     );
     let tcp = [WEB, "db", "--port", "80"];
     let cases = [

@@ -33,8 +33,8 @@ fn expect(
         assert_eq!(answer.code, i32::from(said.result != Passed));
         assert!(!text.contains("container has stopped"), "{text}");
         let mut steps = said.steps.iter();
-        let has_step =
-            steps.any(|it| it.kind == kind && it.result == verdict && it.detail.contains(words));
+        let has_step = steps
+            .any(|step| step.kind == kind && step.result == verdict && step.detail.contains(words));
         (has_step && said.result == result)
             .then_some(said)
             .ok_or(text)
@@ -111,7 +111,7 @@ fn gateways(a: &Host, b: &Host, web: &Container) {
     assert!(
         said.steps
             .iter()
-            .any(|it| it.kind == "tunnel" && it.result == Passed),
+            .any(|step| step.kind == "tunnel" && step.result == Passed),
         "{said:#?}"
     );
     expect(a, [LAN, WEB], Unknown, ("gateway", Passed, "on b"));
@@ -174,7 +174,7 @@ fn names(lab: &Lab, [a, b, lan]: [&Host; 3], web: &Container) {
         ("dns", Passed, "Weft's DNS server 10.32.0.101 (the"),
     );
     let said = expect(b, [WEB, "10.32.0.2"], Passed, ("mtu", Passed, ""));
-    assert!(said.steps.iter().all(|it| it.kind != "dns"));
+    assert!(said.steps.iter().all(|step| step.kind != "dns"));
 
     let records = [
         "--address=/example.test/192.168.77.3",

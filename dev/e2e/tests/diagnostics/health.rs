@@ -25,7 +25,11 @@ fn status(host: &Host) -> Status {
 }
 
 fn trouble_ids(host: &Host) -> Vec<String> {
-    status(host).troubles.into_iter().map(|it| it.id).collect()
+    status(host)
+        .troubles
+        .into_iter()
+        .map(|trouble| trouble.id)
+        .collect()
 }
 
 fn doctor_all(host: &Host) -> Diagnosis {
@@ -97,9 +101,11 @@ fn a_connection_whose_path_has_changed_is_replaced_long_before_its_timeout() {
         status(&a)
             .connections
             .into_iter()
-            .find(|it| it.state == "established")
+            .find(|connection| connection.state == "established")
     };
-    let old = dialler().and_then(|it| it.address).expect("a connection");
+    let old = dialler()
+        .and_then(|connection| connection.address)
+        .expect("a connection");
     let port = old.rsplit_once(':').expect("a port").1;
     // As a NAT that has lost its mappings: it drops the old connection without a reset, and new ones pass.
     let rules = format!(
@@ -108,7 +114,7 @@ fn a_connection_whose_path_has_changed_is_replaced_long_before_its_timeout() {
     );
     a.namespace.run("nft", &[&rules]);
     let replaced = try_for("a new connection", Duration::from_secs(40), || {
-        let new = dialler().filter(|it| it.address.as_ref() != Some(&old));
+        let new = dialler().filter(|connection| connection.address.as_ref() != Some(&old));
         new.ok_or_else(|| a.log())
     });
     assert!(replaced.is_ok(), "{replaced:?}");
@@ -123,7 +129,7 @@ fn a_stopped_host_is_not_lost_and_a_killed_one_can_be_acknowledged_and_removed()
     holds_for(Duration::from_secs(7), "no trouble", || {
         trouble_ids(&a).is_empty()
     });
-    let states = Vec::from_iter(doctor_all(&a).hosts.iter().map(|it| it.state));
+    let states = Vec::from_iter(doctor_all(&a).hosts.iter().map(|host| host.state));
     assert_eq!(
         states,
         [HostState::Answered, HostState::Answered, HostState::Stopped]
@@ -135,14 +141,14 @@ fn a_stopped_host_is_not_lost_and_a_killed_one_can_be_acknowledged_and_removed()
     b.join(&[&a]);
     wait_trouble(&b, "peer-lost");
     let all = doctor_all(&a);
-    let findings = Vec::from_iter(all.checks.iter().flat_map(|it| &it.findings));
+    let findings = Vec::from_iter(all.checks.iter().flat_map(|check| &check.findings));
     for (id, text) in [
         ("peer-lost", "on b: "),
         ("host-not-answering", "c did not answer"),
     ] {
         let is_found = findings
             .iter()
-            .any(|it| it.id == id && it.what.starts_with(text));
+            .any(|finding| finding.id == id && finding.what.starts_with(text));
         assert!(is_found, "{findings:?}");
     }
 
@@ -180,7 +186,7 @@ fn a_fault_in_this_hosts_own_routes_and_a_stolen_address_are_named() {
         doctor_all(&a)
             .hosts
             .iter()
-            .all(|it| it.state == HostState::Answered)
+            .all(|host| host.state == HostState::Answered)
     );
 
     let stolen = [
@@ -199,7 +205,7 @@ fn a_fault_in_this_hosts_own_routes_and_a_stolen_address_are_named() {
         status(&a)
             .troubles
             .iter()
-            .any(|it| it.what.ends_with(": it has no route there"))
+            .any(|finding| finding.what.ends_with(": it has no route there"))
     });
 }
 
@@ -215,7 +221,7 @@ fn hosts_that_differ_in_their_domain_or_share_an_address_say_so() {
         said.contains("dns-domain is weave.local. here, but other.test. on "),
         "{said}"
     );
-    let notes = Vec::from_iter(doctor_all(&a).checks.into_iter().map(|it| it.note));
+    let notes = Vec::from_iter(doctor_all(&a).checks.into_iter().map(|check| check.note));
     assert!(
         notes.contains(&"mtu is 1300 on b; 1376 on a; it may differ".to_owned()),
         "{notes:?}"

@@ -80,12 +80,19 @@ fn every_expression_returns_data_from_three_daemons() {
             .as_str()
             .expect("each has one query")
     });
-    let shown = shown.map(|it| {
-        it.replace("$instance", ".+")
+    let shown = shown.map(|query| {
+        query
+            .replace("$instance", ".+")
             .replace("$__rate_interval", "1m")
     });
     // Without its threshold, the expression of an alert returns data from a healthy network too.
-    let alerts = values_of("expr: ").map(|it| it.rsplitn(3, ' ').last().unwrap_or(it).to_owned());
+    let alerts = values_of("expr: ").map(|expression| {
+        expression
+            .rsplitn(3, ' ')
+            .last()
+            .unwrap_or(expression)
+            .to_owned()
+    });
     for query in shown
         .chain(alerts)
         .chain(["count(count by (instance) (weft_peer_rtt_seconds > 0)) == 3".to_owned()])

@@ -59,7 +59,9 @@ impl<'h> Browser<'h> {
         let value = serde_json::from_str::<Value>(&answer.body)
             .ok()
             .filter(|_| answer.status == 200);
-        value.map(|mut it| it["value"].take()).ok_or(answer.body)
+        value
+            .map(|mut reply| reply["value"].take())
+            .ok_or(answer.body)
     }
 
     fn post(&self, path: &str, body: &Value) -> Value {
@@ -99,7 +101,7 @@ impl<'h> Browser<'h> {
         wait_for(&format!("{words} in {selector}"), || {
             let text = self.run(&format!("return [...document.querySelectorAll('{selector}')].map(it => it.textContent).join('|')"));
             text.as_str()
-                .filter(|it| it.contains(words))
+                .filter(|text| text.contains(words))
                 .map(drop)
                 .ok_or_else(|| text.to_string())
         });
@@ -377,7 +379,7 @@ fn the_page_follows_three_daemons_and_stays_usable_with_200_peers() {
     browser.wait_text("#summary", "200 peers, 19,900 links");
     browser.screenshot(lab.directory(), "crowd");
     let elements = browser.count("*").as_u64();
-    assert!(elements.is_some_and(|it| it < 4000), "{elements:?}");
+    assert!(elements.is_some_and(|count| count < 4000), "{elements:?}");
     browser.assert_legible(200, 0);
     browser.press("/10.33.150.7");
     browser.wait_text("#details", "app150-7.weave.local");

@@ -70,7 +70,10 @@ impl Site {
 
     fn launch(self) -> Self {
         let site = self;
-        let resolver = site.outside.as_ref().map(|it| it.resolv_conf.as_str());
+        let resolver = site
+            .outside
+            .as_ref()
+            .map(|outside| outside.resolv_conf.as_str());
         for (host, driver) in site.hosts.iter().zip(&site.drivers) {
             let socket = format!("/run/docker/plugins/{driver}.sock");
             host.set_password(Some(PASSWORD));

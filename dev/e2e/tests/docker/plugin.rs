@@ -254,7 +254,7 @@ fn a_job_on_a_network_or_through_the_proxy_has_its_name_in_the_flows() {
     let [host] = lab.hosts(["a"]);
     let place = Place::new(&host, 47, &["--flows"]);
     let server = place.start("server", "weave", &[]);
-    let jobs = Vec::from_iter((10..30).map(|it| format!("job{it}")));
+    let jobs = Vec::from_iter((10..30).map(|number| format!("job{number}")));
     for (at, job) in jobs.iter().enumerate() {
         let rest = ["--rm", "--name", job, IMAGE, "ping", "-c", "1", &server];
         if at < 6 {
@@ -265,7 +265,7 @@ fn a_job_on_a_network_or_through_the_proxy_has_its_name_in_the_flows() {
             place.engine.through(&[&["run"], &rest[..]].concat());
         }
     }
-    let expected = jobs.iter().map(|it| format!("{it} server icmp"));
+    let expected = jobs.iter().map(|job| format!("{job} server icmp"));
     let found = crate::policy::flows::with_verdict(&host, api::v1::flows::Verdict::Allowed);
     assert_eq!(found, expected.collect());
 }

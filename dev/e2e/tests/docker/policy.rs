@@ -84,10 +84,12 @@ impl Place {
     /// Runs `docker run` with options of policy, through the proxy or on the Docker network.
     fn run(&self, is_proxied: bool, options: &[&str], rest: &str) -> Answer {
         self.host.shell(&if is_proxied {
-            let labels = String::from_iter(options.iter().map(|it| format!("--label '{it}' ")));
+            let labels =
+                String::from_iter(options.iter().map(|option| format!("--label '{option}' ")));
             format!("docker $(weft config) run {labels}{rest}")
         } else {
-            let options = String::from_iter(options.iter().map(|it| format!(",driver-opt={it}")));
+            let options =
+                String::from_iter(options.iter().map(|option| format!(",driver-opt={option}")));
             format!("docker run --network 'name=weave{options}' $(weft dns-args) {rest}")
         })
     }
@@ -100,7 +102,7 @@ pub(crate) fn serves(from: &Namespace, address: &str, options: &[&str]) -> bool 
         "curl",
         &[&["-sSg", "--noproxy", "*", "-m", "1", &url], options].concat(),
     )
-    .is_ok_and(|it| it.contains("hello"))
+    .is_ok_and(|output| output.contains("hello"))
 }
 
 #[test]

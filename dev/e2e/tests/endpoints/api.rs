@@ -46,7 +46,7 @@ pub(crate) fn owners(host: &Host) -> Vec<String> {
     let (_, all) = call(host, "GET", "/ip", &Value::Null);
     let all = all["owned"].as_array().into_iter().flatten();
     let mut owners: Vec<String> = all
-        .filter_map(|it| Some(it["containerid"].as_str()?.to_owned()))
+        .filter_map(|entry| Some(entry["containerid"].as_str()?.to_owned()))
         .collect();
     owners.sort();
     owners

@@ -70,8 +70,11 @@ impl Site {
     /// Returns the command that runs the plugin of a configuration.
     fn command(&self, operation: &str, sandbox: Option<&Sandbox>, config: &Value) -> Command {
         let plugin = config["type"].as_str().expect("a plugin");
-        self.plugins
-            .command(plugin, operation, sandbox.map(|it| &it.attachment))
+        self.plugins.command(
+            plugin,
+            operation,
+            sandbox.map(|sandbox| &sandbox.attachment),
+        )
     }
 
     fn try_call(
@@ -449,7 +452,12 @@ fn gc_frees_what_ended_containers_left_and_spares_those_that_may_run() {
     let deleted_by = |keys: Value| {
         assert_eq!(site.try_call("GC", None, &config(&keys)), Ok(Value::Null));
         let after = site.containers();
-        Vec::from_iter(before.iter().filter(|it| !after.contains(it)).cloned())
+        Vec::from_iter(
+            before
+                .iter()
+                .filter(|container| !after.contains(container))
+                .cloned(),
+        )
     };
     assert_eq!(deleted_by(json!({})), [""; 0]);
     // CRI-O sends this at each start if Multus has attached the pods.
@@ -490,7 +498,10 @@ fn metrics_count_the_calls_and_errors_of_the_cni_plugin_alone() {
         r#"weft_cni_errors_total{operation="ADD"} 1"#,
         r#"weft_cni_errors_total{operation="DEL"} 0"#,
     ] {
-        assert!(metrics.lines().any(|it| it == line), "{line}: {metrics}");
+        assert!(
+            metrics.lines().any(|metric| metric == line),
+            "{line}: {metrics}"
+        );
     }
 }
 

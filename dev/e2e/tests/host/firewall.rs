@@ -46,7 +46,10 @@ impl Site {
     }
 
     fn shell(&self, script: &str) -> lab::host::Answer {
-        let [a, b, d] = self.containers.each_ref().map(|it| it.namespace.name());
+        let [a, b, d] = self
+            .containers
+            .each_ref()
+            .map(|container| container.namespace.name());
         self.host.shell(&format!("A={a} B={b} D={d}; {script}"))
     }
 

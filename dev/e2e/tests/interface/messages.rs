@@ -287,8 +287,8 @@ fn metrics(host: &Host) -> String {
 
 /// The value of a series, which has to be there.
 fn value(metrics: &str, series: &str) -> u64 {
-    let of = |line: &str| line.strip_prefix(series)?.trim().parse().ok();
-    let value = metrics.lines().find_map(of);
+    let parse_line = |line: &str| line.strip_prefix(series)?.trim().parse().ok();
+    let value = metrics.lines().find_map(parse_line);
     value.unwrap_or_else(|| panic!("no {series} in {metrics}"))
 }
 

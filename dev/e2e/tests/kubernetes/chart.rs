@@ -19,7 +19,7 @@ fn template(namespace: &str, values: &str) -> Option<Answer> {
 
 fn objects(yaml: &str) -> Vec<Value> {
     let mut objects: Vec<Value> = serde_saphyr::from_multiple(yaml).expect("it is YAML");
-    objects.sort_by_key(|it| it["kind"].to_string());
+    objects.sort_by_key(|object| object["kind"].to_string());
     objects
 }
 
@@ -28,7 +28,7 @@ fn read(file: &str) -> String {
 }
 
 fn of_kind<'a>(objects: &'a [Value], kind: &str) -> &'a Value {
-    let found = objects.iter().find(|it| it["kind"] == kind);
+    let found = objects.iter().find(|object| object["kind"] == kind);
     found.unwrap_or_else(|| panic!("there is no {kind}"))
 }
 
@@ -61,8 +61,8 @@ fn the_chart_renders_the_objects_of_the_manifest() {
         ),
     ];
     let all = (
-        options.map(|it| it.0).join(" "),
-        options.map(|it| it.1).join("\n"),
+        options.map(|option| option.0).join(" "),
+        options.map(|option| option.1).join("\n"),
     );
     for (flags, values) in options.into_iter().chain([("", ""), (&*all.0, &*all.1)]) {
         let Some(rendered) = template("kube-system", values) else {

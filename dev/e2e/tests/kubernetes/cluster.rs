@@ -229,10 +229,11 @@ impl Site {
 /// Returns the ID of a process whose environment contains the text.
 pub(crate) fn find_process(variable: &str) -> Option<String> {
     let mut pids = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-    let found = pids.find(|it| {
-        std::fs::read_to_string(it.path().join("environ")).is_ok_and(|it| it.contains(variable))
+    let found = pids.find(|process| {
+        std::fs::read_to_string(process.path().join("environ"))
+            .is_ok_and(|environment| environment.contains(variable))
     });
-    found.map(|it| it.file_name().to_string_lossy().into_owned())
+    found.map(|process| process.file_name().to_string_lossy().into_owned())
 }
 
 fn wait_summary(host: &Host, fact: impl Fn(&str) -> bool) {
@@ -243,7 +244,8 @@ fn wait_summary(host: &Host, fact: impl Fn(&str) -> bool) {
 }
 
 fn guide(headings: &[&str]) -> Guide {
-    Guide::new(include_str!("../../../../docs/kubernetes.md")).only(|it| headings.contains(&it))
+    Guide::new(include_str!("../../../../docs/kubernetes.md"))
+        .only(|heading| headings.contains(&heading))
 }
 
 fn change_the_passphrase(site: &Site) {
@@ -261,7 +263,7 @@ fn change_the_passphrase(site: &Site) {
                 guide(&[HEADING]).take(HEADING)
             ));
             for node in &site.nodes {
-                wait_summary(node, |it| !it.contains("Passphrase:"));
+                wait_summary(node, |summary| !summary.contains("Passphrase:"));
                 node.wait_established(2);
             }
         },

@@ -181,7 +181,7 @@ fn a_relay_is_upgraded_and_names_and_addresses_are_there_all_the_time() {
     b.wait_established(2);
     let [near, middle, far] = [&a, &b, &c].map(|host| lab.container(host, "c"));
     let [_, own, address] =
-        [&near, &middle, &far].map(|of| of.attach(&["--wait"]).trim().to_owned());
+        [&near, &middle, &far].map(|host| host.attach(&["--wait"]).trim().to_owned());
     let server = names::expose(&b);
     let named = [
         (&middle, "middle.weave.local", &own),

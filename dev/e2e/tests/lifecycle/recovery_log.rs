@@ -28,7 +28,10 @@ fn peers_that_dial_each_other_at_once_report_no_decryption_failure() {
     }
     for (number, host) in hosts.iter().enumerate() {
         signal(daemons[number], Signal::CONT);
-        for other in addresses.iter().filter(|it| **it != addresses[number]) {
+        for other in addresses
+            .iter()
+            .filter(|address| **address != addresses[number])
+        {
             host.weft(&["connect", other]).ok();
         }
         signal(daemons[number], Signal::STOP);

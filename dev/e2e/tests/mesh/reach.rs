@@ -89,7 +89,7 @@ fn wait_direct(host: &Host, other: &Host, words: &str) {
         lines.any(|line| {
             [" established ", &label, words]
                 .iter()
-                .all(|it| line.contains(it))
+                .all(|part| line.contains(part))
         })
     });
 }
@@ -362,7 +362,7 @@ fn a_flood_over_tcp_is_dropped_and_does_not_hold_up_gossip() {
                     .within(|| lab::control::request("GET", "/metrics"));
                 let is_counted =
                     |line: &str| line.contains("tcp_queue_full") && !line.ends_with(" 0");
-                metrics.is_ok_and(|it| it.body.lines().any(is_counted))
+                metrics.is_ok_and(|response| response.body.lines().any(is_counted))
             });
             a.weft(&["dns-add", A, "-h", "flooded.weave.local"]).ok();
             b.wait_status("dns", |status| status.contains("flooded"));

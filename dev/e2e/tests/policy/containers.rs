@@ -94,8 +94,9 @@ fn assert_groups(senders: [&Guest; 2], open: &Guest, host: &Namespace, gateway: 
             (ip(group), port),
             if group.contains(':') { "::" } else { "0.0.0.0" },
         );
-        let listeners = [&**open, host].map(|it| {
-            it.within(|| UdpSocket::bind((any, port)))
+        let listeners = [&**open, host].map(|namespace| {
+            namespace
+                .within(|| UdpSocket::bind((any, port)))
                 .expect("the port is free")
         });
         for (sender, expected) in [
@@ -129,7 +130,7 @@ fn without_egress_a_container_reaches_only_the_dns_server_of_its_host() {
     let public = site.guest(0, "public", &["--egress", "internet:80 multicast:81/udp"]);
     let open = site.guest(0, "open", &["--egress", "any", "--ingress", "any"]);
     host.shell("ip address add 198.19.0.1/32 dev lo").ok();
-    let servers = [&host.namespace, outside, &open].map(|it| Server::new(it, 80));
+    let servers = [&host.namespace, outside, &open].map(|namespace| Server::new(namespace, 80));
     let targets = [
         vec![
             ip(&gateway),

@@ -26,14 +26,16 @@ fn flows(host: &Host, arguments: &[&str]) -> Flows {
 /// Returns each flow but the pings as `FROM TO PORT VERDICT CONNECTIONS`.
 fn lines(host: &Host, arguments: &[&str]) -> Vec<String> {
     let all = flows(host, arguments).flows.into_iter();
-    let line = |it: Flow| {
-        let (port, verdict) = (flows::text::port(&it), flows::text::verdict(it.verdict));
+    let line = |flow: Flow| {
+        let (port, verdict) = (flows::text::port(&flow), flows::text::verdict(flow.verdict));
         format!(
             "{} {} {port} {verdict} {}",
-            it.from.name, it.to.name, it.connections
+            flow.from.name, flow.to.name, flow.connections
         )
     };
-    all.filter(|it| it.protocol != "icmp").map(line).collect()
+    all.filter(|flow| flow.protocol != "icmp")
+        .map(line)
+        .collect()
 }
 
 /// Returns the flows with one verdict, each as `FROM TO PORT`.
@@ -41,15 +43,24 @@ pub(crate) fn with_verdict(host: &Host, verdict: Verdict) -> BTreeSet<String> {
     let all = flows(host, &[])
         .flows
         .into_iter()
-        .filter(|it| it.verdict == verdict);
-    let line = |it: Flow| format!("{} {} {}", it.from.name, it.to.name, flows::text::port(&it));
+        .filter(|flow| flow.verdict == verdict);
+    let line = |flow: Flow| {
+        format!(
+            "{} {} {}",
+            flow.from.name,
+            flow.to.name,
+            flows::text::port(&flow)
+        )
+    };
     all.map(line).collect()
 }
 
 /// Gives a container the rules that `--suggest` has printed.
 fn apply(guest: &Guest, suggestion: &str) {
-    let options = suggestion.lines().filter_map(|it| it.strip_prefix("weft."));
-    let flags = Vec::from_iter(options.map(|it| format!("--{it}")));
+    let options = suggestion
+        .lines()
+        .filter_map(|line| line.strip_prefix("weft."));
+    let flags = Vec::from_iter(options.map(|option| format!("--{option}")));
     let flags = Vec::from_iter(flags.iter().map(String::as_str));
     guest.container.weft("attach", &flags).ok();
 }
@@ -91,7 +102,7 @@ fn connect(from: &Namespace, to: impl Into<SocketAddr>, count: usize) {
     let some = |count| {
         for _ in 0..count {
             let stream = TcpStream::connect_timeout(&to, Duration::from_secs(30));
-            let read = stream.and_then(|mut it| it.read(&mut [0]));
+            let read = stream.and_then(|mut stream| stream.read(&mut [0]));
             assert_eq!(read.expect("a connection"), 0);
         }
     };
@@ -118,7 +129,7 @@ fn count_on_tunnel(flags: &[&str], is_encrypted: bool, tunnel: &str) {
     }
     c.wait_established(2);
     let is_tunnel = |line: &str| line.contains("(b)") && line.contains(&format!(" {tunnel} "));
-    a.wait_status("connections", |it| it.lines().any(is_tunnel));
+    a.wait_status("connections", |status| status.lines().any(is_tunnel));
     let [client, server] =
         [(&a, "client"), (&b, "server")].map(|(host, name)| Guest::new(&lab, host, name, &[]));
     // Busy containers bypass the bridge until flows are turned on.
@@ -144,7 +155,7 @@ fn count_on_tunnel(flags: &[&str], is_encrypted: bool, tunnel: &str) {
         connect(&client, (address, port), count);
     }
     let mut found = lines(&c, &[]);
-    found.retain(|it| it.contains(" 80/") || it.contains(" 86/"));
+    found.retain(|line| line.contains(" 80/") || line.contains(" 86/"));
     assert_eq!(
         found,
         [80, 86].map(|port| format!("client server {port}/tcp allowed {count}")),
@@ -202,8 +213,8 @@ fn a_connection_stays_with_its_container_when_the_address_passes_on() {
     }
     assert_eq!(lines(&site.hosts[0], &["job2"]), expected[2..4]);
     let first = flows(&site.hosts[0], &["job1"]).flows;
-    let datagrams = first.iter().filter(|it| it.protocol == "udp");
-    assert_eq!(Vec::from_iter(datagrams.map(|it| it.bytes)), [29]);
+    let datagrams = first.iter().filter(|flow| flow.protocol == "udp");
+    assert_eq!(Vec::from_iter(datagrams.map(|flow| flow.bytes)), [29]);
 }
 
 #[test]
@@ -223,7 +234,7 @@ fn audit_marks_what_enforcement_blocks_and_a_suggestion_allows_what_was_seen() {
     wait_until("the names", || {
         [a, b]
             .iter()
-            .all(|it| it.status("dns").lines().count() >= 3)
+            .all(|host| host.status("dns").lines().count() >= 3)
     });
     for host in [a, b] {
         host.status("policy");
@@ -289,8 +300,10 @@ fn resident_kib(host: &Host) -> usize {
         host.daemon_pid().expect("it runs")
     ));
     let status = status.expect("the daemon runs");
-    let line = status.lines().find_map(|it| it.strip_prefix("RssAnon:"));
-    line.and_then(|it| it.split_whitespace().next()?.parse().ok())
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix("RssAnon:"));
+    line.and_then(|line| line.split_whitespace().next()?.parse().ok())
         .expect("a size")
 }
 
@@ -307,7 +320,7 @@ fn a_scan_of_all_ports_leaves_room_for_others() {
     (80..=81).for_each(|port| serve(&open, port));
     connect(&web, (open.addresses[0], 80), 3);
     let before = resident_kib(host);
-    for target in [&open, &closed].map(|it| it.addresses[0]) {
+    for target in [&open, &closed].map(|guest| guest.addresses[0]) {
         wait_ping(&open, &scanner.addresses[0].to_string());
         let socket = scanner.within(|| sender_for(target));
         for port in 1..=u16::MAX {
@@ -324,14 +337,14 @@ fn a_scan_of_all_ports_leaves_room_for_others() {
     ];
     assert_eq!(
         lines(host, &["web"]),
-        expected.map(|it| format!("web {it}"))
+        expected.map(|rest| format!("web {rest}"))
     );
     let scans = flows(host, &["scanner"]).flows;
     let total = |verdict| -> u64 {
         let sent = scans
             .iter()
-            .filter(|it| it.from.name == "scanner" && it.verdict == verdict);
-        sent.map(|it| it.connections).sum()
+            .filter(|flow| flow.from.name == "scanner" && flow.verdict == verdict);
+        sent.map(|flow| flow.connections).sum()
     };
     assert!(scans.len() < 1010, "{}", scans.len());
     assert_eq!(

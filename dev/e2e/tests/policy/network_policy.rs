@@ -111,7 +111,7 @@ impl Switch {
     fn send(&self, ports: [usize; 2], protocol: &str, from: SocketAddrV4, to: SocketAddrV4) {
         let ipv4 = packet(protocol, from, to);
         let ipv6 = self.prefix.map(|prefix| {
-            let addresses = [from, to].map(|it| prefix.address(*it.ip()));
+            let addresses = [from, to].map(|end| prefix.address(*end.ip()));
             (IPV6, ipv6_packet(addresses, &[], ipv4[9], &ipv4[20..]))
         });
         let (ethertype, packet) = ipv6.unwrap_or((IPV4, ipv4));
@@ -132,8 +132,8 @@ impl Switch {
         };
         // The bridge sends IGMP, and every interface ICMPv6, by itself.
         std::iter::from_fn(next)
-            .filter(|it| [6, 17, 132].contains(&it.0))
-            .map(|it| it.1)
+            .filter(|seen| [6, 17, 132].contains(&seen.0))
+            .map(|seen| seen.1)
             .collect()
     }
 }
@@ -180,7 +180,9 @@ impl Node {
             let metadata = json!({"namespace": pod.namespace, "name": pod.name, "uid": pod.key(), "labels": pod.labels});
             let spec =
                 json!({"nodeName": "own", "containers": [{"ports": tables::container_ports()}]});
-            let derived = self.prefix.map(|it| json!({"ip": it.address(pod.ip)}));
+            let derived = self
+                .prefix
+                .map(|prefix| json!({"ip": prefix.address(pod.ip)}));
             let ips = Vec::from_iter([json!({"ip": pod.ip})].into_iter().chain(derived));
             let object = PodObject::deserialize(
                 json!({"metadata": metadata, "spec": spec, "status": {"podIP": pod.ip, "podIPs": ips}}),
@@ -223,10 +225,12 @@ fn translate_blocks(value: &mut Value, prefix: Ipv6Prefix) {
                 .parse()
                 .map_or_else(|_| text.clone(), |cidr| prefix.cidr(cidr).to_string());
         }
-        Value::Array(items) => items.iter_mut().for_each(|it| translate_blocks(it, prefix)),
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| translate_blocks(item, prefix)),
         Value::Object(fields) => fields
             .values_mut()
-            .for_each(|it| translate_blocks(it, prefix)),
+            .for_each(|field| translate_blocks(field, prefix)),
         Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
     }
 }

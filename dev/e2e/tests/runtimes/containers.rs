@@ -53,7 +53,7 @@ pub(crate) fn podman_node(host: &Host) -> Option<Node> {
 fn podman_guide() -> Guide {
     // The booted machine of `xtask` runs that section.
     Guide::new(include_str!("../../../../docs/podman.md"))
-        .only(|it| it != "Start containers at boot")
+        .only(|heading| heading != "Start containers at boot")
 }
 
 /// Creates the network `weave`, as the guide does.
@@ -71,13 +71,17 @@ fn doctor(node: &Node) -> Vec<String> {
     let check = diagnosis
         .checks
         .into_iter()
-        .find(|it| it.name == "podman")
+        .find(|check| check.name == "podman")
         .expect("doctor checks Podman");
     assert!(!check.skipped, "{}", check.note);
     let found = check.findings.iter();
-    Vec::from_iter(
-        found.map(|it| format!("{} {}", it.id, it.what.split(' ').nth(1).expect("a name"))),
-    )
+    Vec::from_iter(found.map(|finding| {
+        format!(
+            "{} {}",
+            finding.id,
+            finding.what.split(' ').nth(1).expect("a name")
+        )
+    }))
 }
 
 /// Runs the guide's lines for a container on two networks with names. The container `db` must be running.
@@ -258,7 +262,7 @@ fn a_daemon_in_a_container_serves_runtimes_that_are_killed() {
     node.run("weft setup-cni");
     node.run(
         &podman_guide()
-            .only(|it| it == "Create the network")
+            .only(|heading| heading == "Create the network")
             .take("Create the network"),
     );
     // A node with Podman may have no CPU controller.
@@ -318,7 +322,7 @@ fn four_kinds_of_container_on_three_encrypted_hosts_find_each_other_by_name() {
     follow_cni_guide(&on_a);
     on_b.run(
         &podman_guide()
-            .only(|it| it == "Create the network")
+            .only(|heading| heading == "Create the network")
             .take("Create the network"),
     );
     on_b.run("podman run -d --name pod --cap-add NET_RAW --network weave busybox");
@@ -345,7 +349,7 @@ fn four_kinds_of_container_on_three_encrypted_hosts_find_each_other_by_name() {
         }
         let resolve = || {
             let found = names::getent(&lab, &bare.namespace, &resolver, name);
-            <[String; 2]>::try_from(found).map_err(|it| it.join(" "))
+            <[String; 2]>::try_from(found).map_err(|found| found.join(" "))
         };
         for address in wait_for(name, resolve) {
             wait_ping(&bare.namespace, &address);

@@ -109,9 +109,12 @@ fn assert_connected(node: &Node, web: &[String]) {
     assert_eq!(listed.len(), 3, "no allocation was replaced: {listed:#?}");
     let fetch = String::from_iter(
         web.iter()
-            .map(|it| format!("wget -qO- {it}/etc/hostname; ")),
+            .map(|address| format!("wget -qO- {address}/etc/hostname; ")),
     );
-    for allocation in listed.iter().filter(|it| it["TaskGroup"] == "web") {
+    for allocation in listed
+        .iter()
+        .filter(|allocation| allocation["TaskGroup"] == "web")
+    {
         let (id, names) = (
             &allocation["ID"],
             "nslookup shop-db.weave.local; nslookup postgres.weave.local",
@@ -133,8 +136,11 @@ fn assert_doctor_reads_the_configuration(node: &Node) {
     node.run("sed -i 's/\"weave-net\"/&, \"MTU\": 1300/' /opt/cni/config/weave.conflist");
     let diagnosis: Diagnosis =
         serde_json::from_str(&node.answer("weft doctor --json").out).expect("JSON");
-    let found = diagnosis.checks.into_iter().flat_map(|it| it.findings);
-    let found = Vec::from_iter(found.filter(|it| it.id == "cni-misconfigured"));
+    let found = diagnosis
+        .checks
+        .into_iter()
+        .flat_map(|check| check.findings);
+    let found = Vec::from_iter(found.filter(|finding| finding.id == "cni-misconfigured"));
     assert!(
         found.len() == 1 && found[0].what.contains("MTU"),
         "{found:?}"
@@ -173,7 +179,7 @@ fn the_guide_to_nomad_works_on_two_clients_and_leaves_nothing() {
     let web = on_a.run(&guide.take("Find an allocation by name"));
     let addresses = lookup(&b, "shop-web");
     assert!(
-        addresses.len() == 2 && addresses.iter().all(|it| web.contains(it)),
+        addresses.len() == 2 && addresses.iter().all(|address| web.contains(address)),
         "{web}"
     );
     assert_connected(&on_a, &addresses);

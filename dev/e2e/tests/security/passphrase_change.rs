@@ -101,8 +101,8 @@ fn wait_paths(hosts: &[Rc<Host>], path: &str) {
         line.contains(" established ") && line.contains(&format!("encrypted   {path} "))
     };
     for host in hosts {
-        host.wait_status("connections", |it| {
-            it.lines().filter(is_ready).count() == hosts.len() - 1
+        host.wait_status("connections", |status| {
+            status.lines().filter(is_ready).count() == hosts.len() - 1
         });
     }
 }
@@ -153,13 +153,13 @@ fn three_rounds_keep_connections_between_containers() {
             say(&format!("{path}, round {round}: {seen:?}"));
             let has_reconnected = hosts
                 .iter()
-                .any(|it| it.log().contains("no longer has the passphrase"));
+                .any(|host| host.log().contains("no longer has the passphrase"));
             assert_eq!(has_reconnected, round == 3);
         }
         wait_until("the change to be over", || {
             hosts
                 .iter()
-                .all(|it| it.shell(&commands.check).out.is_empty())
+                .all(|host| host.shell(&commands.check).out.is_empty())
         });
         assert_no_passphrase_trouble(&hosts);
     }
@@ -297,7 +297,7 @@ fn assert_reload_fails(host: &Host, why: &str) {
 fn crash(host: &Host) {
     let pid = host.kill_daemon();
     wait_until("another daemon", || {
-        host.daemon_pid().is_some_and(|it| it != pid) && host.weft(&["status"]).code == 0
+        host.daemon_pid().is_some_and(|current| current != pid) && host.weft(&["status"]).code == 0
     });
 }
 

@@ -47,7 +47,7 @@ impl<const N: usize> Network<N> {
         for (at, host) in hosts.iter().enumerate() {
             let peer = at
                 .checked_sub(1)
-                .map(|it| hosts[it].address(0))
+                .map(|position| hosts[position].address(0))
                 .unwrap_or_default();
             host.shell(&format!(
                 "echo '{PASSWORD}' | {} --password-file - {peer}",
@@ -69,7 +69,11 @@ impl<const N: usize> Network<N> {
 
     /// Returns a command line that names the hosts at these positions.
     fn line(&self, verb: &str, positions: &[usize]) -> String {
-        let hosts = Vec::from_iter(positions.iter().map(|it| self.hosts[*it].address(0)));
+        let hosts = Vec::from_iter(
+            positions
+                .iter()
+                .map(|position| self.hosts[*position].address(0)),
+        );
         format!(
             "weft {verb} --ssh 'ssh -F {}/ssh_config' {}",
             self.lab.directory().display(),
@@ -96,7 +100,10 @@ impl<const N: usize> Network<N> {
         let files = self.files();
         let expected = [files[0][0].clone(), String::new()];
         assert!(
-            positions.iter().all(|it| files[*it] == expected) && expected[0].trim() != PASSWORD,
+            positions
+                .iter()
+                .all(|position| files[*position] == expected)
+                && expected[0].trim() != PASSWORD,
             "{files:?}"
         );
         for at in positions {
@@ -225,23 +232,27 @@ fn an_interrupted_change_is_run_again_and_a_host_that_was_down_is_let_back_in() 
         let mut change = a.command();
         change
             .args(["passphrase", "change", "--yes", "--ssh", &ssh])
-            .args(network.hosts[1..].iter().map(|it| it.address(0)));
+            .args(network.hosts[1..].iter().map(|host| host.address(0)));
         let mut change = Running::start(change.stderr(Stdio::piped())).expect("it starts");
         let progress = BufReader::new(change.0.stderr.take().expect("a pipe"))
             .lines()
             .map_while(Result::ok);
-        let said =
-            Vec::from_iter(progress.take_while(|it| !it.starts_with(&format!("round {round}"))));
+        let said = Vec::from_iter(
+            progress.take_while(|line| !line.starts_with(&format!("round {round}"))),
+        );
         drop(change);
-        assert!(said.iter().all(|it| !it.starts_with("weft: ")), "{said:#?}");
+        assert!(
+            said.iter().all(|line| !line.starts_with("weft: ")),
+            "{said:#?}"
+        );
         let has_agent = |host: &Rc<Host>| {
             host.processes()
                 .iter()
-                .any(|it| it.1.contains("passphrase-agent"))
+                .any(|process| process.1.contains("passphrase-agent"))
         };
         wait_until("the agents to end", || !network.hosts.iter().any(has_agent));
         assert!(
-            network.files().iter().any(|it| !it[1].is_empty()),
+            network.files().iter().any(|files| !files[1].is_empty()),
             "round {round}"
         );
         b.wait_established(2);

@@ -101,7 +101,12 @@ fn a_trusted_neighbour_is_told_from_one_that_is_not() {
         let seen: Value = serde_json::from_str(&answer.out).expect("JSON");
         let connections = seen["connections"].as_array().into_iter().flatten();
         let mut verdicts: Vec<_> = connections
-            .map(|of| format!("{} {}", of["peer"]["nickname"], of["verdict"]))
+            .map(|connection| {
+                format!(
+                    "{} {}",
+                    connection["peer"]["nickname"], connection["verdict"]
+                )
+            })
             .collect();
         verdicts.sort();
         let is_told = verdicts == [r#""a" "clear""#, r#""c" "sealed""#]

@@ -118,6 +118,7 @@ impl World<'_> {
         // A fence opens without any range changing hands.
         self.check_owned(n)?;
         self.note_clashes(n);
+
         let now = self.now();
         let peer = &mut self.peers[n];
         let speaks = !peer.has_namesake && !peer.site.is_original;
@@ -127,6 +128,7 @@ impl World<'_> {
             return Ok(());
         };
         ipam.assert_invariants();
+
         let late = peer.waiting.values().find(|waiting| {
             is_short(&waiting.request)
                 && local.saturating_duration_since(waiting.since) > PATIENCE + LATE_MAX
@@ -134,11 +136,13 @@ impl World<'_> {
         if let Some(waiting) = late {
             return Err(format!("{n} does not answer {:?} in time", waiting.request));
         }
+
         peer.promises.expire(local);
         let is_touched = std::mem::take(&mut peer.is_touched) && peer.fate == Fate::Here;
         if !waits && !is_touched {
             return Ok(());
         }
+
         ipam.handle_request(OURS, Request::List, local);
         let holdings = match (ipam.poll_output(), ipam.poll_output()) {
             (
@@ -150,6 +154,7 @@ impl World<'_> {
             ) => holdings,
             outputs => return Err(format!("{n} answers a question by {outputs:?}")),
         };
+
         // A clash is told, and no rule's concern. There is none where the ranges are ours.
         let mut cidrs = holdings.iter().flat_map(|holding| &holding.cidrs);
         let are_ours = cidrs.all(|cidr| {
@@ -163,6 +168,7 @@ impl World<'_> {
             let clashes = displaced.filter(|lost| lost.clash.is_some());
             clashes.map(|lost| lost.cidr.address().to_bits()).collect()
         };
+
         if waits {
             self.check_reasons(n, &holdings)?;
         }
@@ -181,6 +187,7 @@ impl World<'_> {
         let is_usable = |address: &u32| {
             !used.contains(address) && !blocked.iter().any(|range| range.contains(*address))
         };
+
         for waiting in peer.waiting.values() {
             let Request::Allocate(Allocate { subnet, .. }) = &waiting.request else {
                 continue;
@@ -212,11 +219,13 @@ impl World<'_> {
         let addresses = addresses.filter(|address| !clashes.contains(address));
         let mut addresses: Vec<u32> = addresses.collect();
         addresses.sort_unstable();
+
         self.note_known(n, holdings);
         if let Some((ident, address)) = self.peers[n].promises.broken(holdings) {
             let address = Ipv4Addr::from(address);
             return Err(format!("{n} lost {address} of {ident}"));
         }
+
         let universe = self.plan.universe.range();
         let twice = addresses
             .windows(2)
@@ -230,6 +239,7 @@ impl World<'_> {
             }
             addresses.dedup();
         }
+
         self.check_uncaused(n, &addresses)?;
         if self.peers[n].is_outlaw && !self.is_back_in_order(n, &addresses) {
             self.users.outlaw(n, addresses);
@@ -241,10 +251,12 @@ impl World<'_> {
                 return Err(format!("{address} is in use at {n} and {other}"));
             }
         }
+
         if self.peers[n].is_outlaw {
             // It was excused.
             return self.check_holdings(n, holdings, clashes);
         }
+
         self.users.outlaw(n, Vec::new());
         self.users.replace(n, &addresses);
         Ok(())
@@ -291,14 +303,15 @@ impl World<'_> {
     }
 
     /// Ranges that two peers own and use.
-    fn owned_by_both(&self, one: usize, two: usize) -> Vec<Range> {
-        let (one, two) = (&self.peers[one], &self.peers[two]);
-        let pairs = one
+    fn owned_by_both(&self, first: usize, second: usize) -> Vec<Range> {
+        let first = &self.peers[first];
+        let second = &self.peers[second];
+        let pairs = first
             .owned
             .iter()
-            .flat_map(|our| two.owned.iter().map(move |their| (our, their)));
+            .flat_map(|our| second.owned.iter().map(move |their| (our, their)));
         let both = pairs.filter_map(|(our, their)| our.intersection(*their));
-        both.filter(|both| !self.abstains(one, *both) && !self.abstains(two, *both))
+        both.filter(|both| !self.abstains(first, *both) && !self.abstains(second, *both))
             .collect()
     }
 
@@ -321,11 +334,13 @@ impl World<'_> {
                 return Err(format!("{} does not know everybody", peer.number));
             }
         }
+
         let bound = here.iter().copied();
         let bound = bound.filter(|peer| !self.clings(peer) && !self.is_wronged(peer));
         let bound: Vec<&Peer> = bound.collect();
         self.rings_agree(&bound)?;
         self.check_single(&bound)?;
+
         if !self.has_ring() {
             return if self.can_elect() {
                 Err("there is no ring".to_owned())
@@ -333,13 +348,16 @@ impl World<'_> {
                 Ok(())
             };
         }
+
         for peer in &here {
             let status = peer.ipam.as_ref().expect("it runs").status();
             // Whoever owns something, is gone and was not removed is waited for.
             let awaits_nobody = status.owners.iter().all(|owner| owner.is_known);
             let is_contested = !status.contested.is_empty() && !self.is_wronged(peer);
             let mut held = status.unconfirmed.iter();
-            if is_contested || awaits_nobody && held.any(|it| !self.is_never_agreed(peer, *it)) {
+            if is_contested
+                || awaits_nobody && held.any(|range| !self.is_never_agreed(peer, *range))
+            {
                 return Err(format!(
                     "{} still has ranges it may not use: {:?} {:?}",
                     peer.number, status.contested, status.unconfirmed
@@ -365,7 +383,8 @@ impl World<'_> {
     fn check_single(&self, peers: &[&Peer]) -> Result<(), Violation> {
         let mut users = BTreeMap::new();
         for peer in peers {
-            let (n, status) = (peer.number, peer.ipam.as_ref().expect("it runs").status());
+            let n = peer.number;
+            let status = peer.ipam.as_ref().expect("it runs").status();
             for address in self.users.of(n).map(Ipv4Addr::from) {
                 let is_told = status
                     .displaced
@@ -387,9 +406,11 @@ impl World<'_> {
             let entries = entries.iter().map(|e| (e.token, e.peer, e.version));
             Some(entries.collect::<Vec<_>>())
         };
+
         let Some((first, rest)) = peers.split_first() else {
             return Ok(());
         };
+
         let expected = ring(first);
         match rest.iter().find(|peer| ring(peer) != expected) {
             None => Ok(()),
@@ -440,6 +461,7 @@ impl World<'_> {
             | Request::Seed
             | Request::TakeOver(_) => return true,
         };
+
         let hosts = subnet.host_range();
         let are_originals = |peer: &Peer| asker.site.is_original && peer.site.is_original;
         let is_donor = |peer: &&Peer| peer.number == asker.number || !are_originals(peer);
@@ -465,7 +487,8 @@ impl World<'_> {
         };
         let subnet = subnet.unwrap_or(self.plan.default_subnet);
         // It asks for the first and the last address of a subnet too, which no host can have.
-        let (hosts, asked) = (subnet.host_range(), subnet.range());
+        let hosts = subnet.host_range();
+        let asked = subnet.range();
         let others = self.peers.iter().filter(|peer| peer.number != asker.number);
         let running = others.filter(|peer| peer.is_running());
         let mut useless = running.filter(|peer| !self.has_free(peer, hosts));

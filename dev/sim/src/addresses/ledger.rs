@@ -106,8 +106,8 @@ impl Promises {
     /// The first promise that is not kept.
     pub fn broken(&self, holdings: &[Holding]) -> Option<(String, u32)> {
         let holds = |ident: &str, address: u32| {
-            let of = holdings.iter().filter(|holding| holding.ident == ident);
-            let mut held = of.flat_map(|of| &of.cidrs);
+            let matching = holdings.iter().filter(|holding| holding.ident == ident);
+            let mut held = matching.flat_map(|holding| &holding.cidrs);
             held.any(|cidr| u32::from(cidr.address()) == address)
         };
         self.iter()

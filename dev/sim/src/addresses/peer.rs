@@ -227,6 +227,7 @@ impl Peer {
         self.gained.clear();
         self.armed = None;
         self.doomed = None;
+
         let config = IpamConfig {
             name: self.site.name,
             nickname: nickname(self.number),
@@ -236,6 +237,7 @@ impl Peer {
             init: self.site.init.clone(),
             reclaim_after: plan.reclaim_after,
         };
+
         let local = self.local(now);
         self.ipam = Some(if self.site.is_original {
             Running::new(WeavePeer::new(config, &self.rows, seed, local)?)
@@ -384,7 +386,9 @@ impl Peer {
             let mut before = self.left_ring.iter();
             let was = before.rfind(|was| was.token <= entry.token);
             was.is_some_and(|was| {
-                let is_own = [was, entry].iter().all(|it| it.peer == self.site.name);
+                let is_own = [was, entry]
+                    .iter()
+                    .all(|version| version.peer == self.site.name);
                 is_own && entry.generation() == was.generation() + ANEW
             })
         };

@@ -203,6 +203,7 @@ impl Plan {
         let drawn_events = rng.random_range(5..=40);
         let peers = setting.peers.unwrap_or(drawn_peers).clamp(1, 250);
         let events = setting.events.unwrap_or(drawn_events);
+
         let prefix_len = rng.random_range(20..=29);
         let universe = subnet(u32::from(UNIVERSE_BASE), prefix_len);
         let mut plan = Self {
@@ -215,11 +216,13 @@ impl Plan {
             is_crowded: false,
             calm_at: Duration::ZERO,
         };
+
         // By chance of its own, so that the others stay what they are.
         let mut mixing = StdRng::seed_from_u64(setting.seed ^ 0x0419_1a15);
         if mixing.random_bool(0.1) {
             mix(&mut mixing, &mut plan.sites);
         }
+
         let mut draw = Draw {
             plan: &mut plan,
             rng: &mut rng,
@@ -233,6 +236,7 @@ impl Plan {
         draw.full_disks(StdRng::seed_from_u64(setting.seed ^ 0xf011_d15c));
         draw.worst_loss();
         draw.finish();
+
         for position in &setting.without {
             if let Some((_, event)) = plan.events.get_mut(*position) {
                 *event = Event::Ask(0, Vec::new());
@@ -258,7 +262,7 @@ impl Plan {
             ("reclaim on", self.reclaim_after.is_some()),
             ("reclaim off", self.reclaim_after.is_none()),
         ];
-        all.map(|(what, holds)| (what, u64::from(holds))).into()
+        all.map(|(label, holds)| (label, u64::from(holds))).into()
     }
 }
 
@@ -290,6 +294,7 @@ fn draw_sites(rng: &mut StdRng, count: usize) -> Vec<Site> {
         .collect();
     names.shuffle(rng);
     let inits = draw_inits(rng, &names);
+
     let late = rng.random_bool(0.5);
     let skewed = rng.random_bool(0.5);
     let sites = names.iter().zip(inits).map(|(name, init)| Site {
@@ -377,6 +382,7 @@ impl Draw<'_> {
             };
             self.add(Duration::ZERO, Event::Weather(weather));
         }
+
         let is_mixed = self.plan.has_originals();
         if self.rng.random_bool(0.15) {
             let secs = self.rng.random_range(30..90);
@@ -390,6 +396,7 @@ impl Draw<'_> {
         if !is_mixed {
             self.oddities();
         }
+
         for _ in 0..count {
             let at = self.moment();
             self.event(at);
@@ -462,17 +469,20 @@ impl Draw<'_> {
         let (true, &[victim, first, second, apart, ..]) = (is_drawn, &sites[..]) else {
             return;
         };
+
         let span = u64::try_from(self.span.as_millis()).expect("minutes");
         let mut millis = |range| Duration::from_millis(rng.random_range(range));
         let cut = millis(0..span);
         let removed = cut + millis(3_000..8_000);
         let sides = (0..sites.len()).map(|site| u8::from(site == apart));
+
         self.add(cut, Event::Perish(victim, None));
         self.add(cut, Event::Split(sides.collect()));
         self.add(removed, Event::Deaf(first, millis(8_000..12_000)));
         for rival in [second, apart] {
             self.add(removed, Event::Deaf(rival, millis(15_000..40_000)));
         }
+
         for (at, also_at) in [(first, Some(second)), (apart, None)] {
             let take_over = Event::TakeOver {
                 at,
@@ -506,6 +516,7 @@ impl Draw<'_> {
         if count < 3 || !self.rng.random_bool(0.04) {
             return;
         }
+
         let giver = self.rng.random_range(0..count);
         let receiver = (giver + self.rng.random_range(1..count)) % count;
         let sides = (0..count).map(|site| u8::from(site == giver || site == receiver));
@@ -518,11 +529,13 @@ impl Draw<'_> {
             12_000..90_000,
         ]
         .map(|millis| cut + Duration::from_millis(self.rng.random_range(millis)));
+
         self.add(cut, Event::Split(sides.collect()));
         for (at, site) in [(asked, receiver), (wanted, giver)] {
             let asks = (0..BURST_MAX).map(|_| self.ask()).collect();
             self.add(at, Event::Ask(site, asks));
         }
+
         self.add(lost, Event::Crash(giver, 0));
         self.add(lost, Event::Wipe(giver));
         self.add(lost, Event::Crash(receiver, 0));
@@ -650,6 +663,7 @@ impl Draw<'_> {
         if count < 3 {
             return;
         }
+
         let taker = self.burn(at, later, victim);
         if self.rng.random_bool(0.15) {
             let other = (victim + self.rng.random_range(1..count)) % count;
@@ -708,7 +722,8 @@ impl Draw<'_> {
     }
 
     fn ask(&mut self) -> Ask {
-        let (who, wait) = (self.who(), self.wait());
+        let who = self.who();
+        let wait = self.wait();
         match self.rng.random_range(0..20) {
             0..11 => Ask::Allocate {
                 who,

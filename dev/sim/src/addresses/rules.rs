@@ -309,18 +309,20 @@ pub fn table(histories: &Summary) -> String {
     for ((_, rule), count) in RULES.iter().zip(&COUNTS) {
         let _ = writeln!(table, "| {rule} | {} |", count.load(Relaxed));
     }
+
     let mut refusals = BTreeMap::from(REFUSALS.map(|code| (code, 0)));
     refusals.extend(&histories.refusals);
     let mut faults = BTreeMap::from(FAULTS.map(|fault| (fault, 0)));
     faults.extend(&histories.faults);
+
     for (head, counts) in [
         ("refused as", &refusals),
         ("what befell peers", &faults),
         ("histories with", &histories.circumstances),
     ] {
         let _ = writeln!(table, "\n| {head} | times |\n|---|---|");
-        for (what, count) in counts {
-            let _ = writeln!(table, "| {what} | {count} |");
+        for (label, count) in counts {
+            let _ = writeln!(table, "| {label} | {count} |");
         }
     }
     table

@@ -32,6 +32,7 @@ pub fn run(seed: u64) -> Result<u64, Violation> {
         seed,
         ..Setting::default()
     };
+
     let mut world = World::new(&plan, &setting, None);
     caught(|| {
         let allocated = |world: &World<'_>| world.answers.get("address").copied().unwrap_or(0);
@@ -74,15 +75,19 @@ fn draw(rng: &mut StdRng) -> Plan {
         clock_rate: 1000,
         is_batched: true,
     };
+
     let prefix_len = rng.random_range(26..=29);
     let universe = subnet(BASE, prefix_len);
-    let (mut at, mut events) = (FIRST_REQUEST, Vec::new());
+
+    let mut at = FIRST_REQUEST;
+    let mut events = Vec::new();
     for _ in 0..REQUESTS {
         let ask = ask(rng, prefix_len);
         events.push((at, Event::Ask(rng.random_range(0..count), vec![ask])));
         let pause = *[100, 1_000, 30_000].choose(rng).expect("not empty");
         at += PATIENCE + Duration::from_millis(rng.random_range(10..pause));
     }
+
     Plan {
         universe,
         default_subnet: universe,
@@ -96,7 +101,8 @@ fn draw(rng: &mut StdRng) -> Plan {
 }
 
 fn ask(rng: &mut StdRng, prefix_len: u8) -> Ask {
-    let (who, wait) = (Who::Service(rng.random_range(0..6)), WaitPolicy::Short);
+    let who = Who::Service(rng.random_range(0..6));
+    let wait = WaitPolicy::Short;
     let address = BASE + rng.random_range(0..1 << (32 - prefix_len));
     match rng.random_range(0..10) {
         0..4 => Ask::Allocate {

@@ -73,7 +73,8 @@ impl WeavePeer {
         seed: [u8; 32],
         now: Instant,
     ) -> Result<Self, String> {
-        let (name, universe) = (config.name, config.universe.range());
+        let name = config.name;
+        let universe = config.universe.range();
         let mut new = Self {
             ring: Ring::new(universe, name),
             space: Space::new(),
@@ -91,16 +92,19 @@ impl WeavePeer {
             rng: StdRng::from_seed(seed),
             config,
         };
+
         new.restore(rows)?;
         if let (true, Init::Seed(seeds)) = (new.ring.is_empty(), &new.config.init) {
             new.ring.claim_for_peers(seeds);
         }
+
         for range in new.ring.owned_ranges(name) {
             new.space.own(range);
         }
         for cidr in new.held.values().flat_map(|held| &held.cidrs) {
             new.space.mark(u32::from(cidr.address()));
         }
+
         new.finish();
         Ok(new)
     }
@@ -113,11 +117,13 @@ impl WeavePeer {
             let restored = Ring::restore(universe, self.config.name, ring.entries, ring.seeds);
             self.ring = restored.map_err(|error| error.to_string())?;
         }
+
         let text = rows.get(HELD_ROW).cloned().unwrap_or_default();
         for line in String::from_utf8_lossy(&text).lines() {
             let mut words = line.split(' ');
             let mut word = || words.next().ok_or("a word is missing");
-            let (ident, is_container) = (word()?.to_owned(), word()? == "container");
+            let ident = word()?.to_owned();
+            let is_container = word()? == "container";
             let cidr = word()?.parse().map_err(|_| "no address")?;
             let held = self.held.entry(ident).or_default();
             held.is_container = is_container;
@@ -130,10 +136,12 @@ impl WeavePeer {
     fn finish(&mut self) {
         let space = &self.space;
         self.ring.report_free(|range| space.free_in(range));
+
         let state = GossipState {
             ring: Some(self.ring.to_wire()),
             ..GossipState::default()
         };
+
         let mut held = String::new();
         for (
             ident,
@@ -151,6 +159,7 @@ impl WeavePeer {
             };
             held.extend(cidrs.iter().map(|cidr| format!("{ident} {kind} {cidr}\n")));
         }
+
         let has_ring = !self.ring.is_empty();
         let rows = [
             (RING_ROW, encode_state(&state)),
@@ -166,6 +175,7 @@ impl WeavePeer {
             }
         }
         self.outputs.extend(self.effects.drain(..));
+
         let owned = merge_ranges(self.space.owned_ranges());
         if owned != self.told {
             self.told.clone_from(&owned);
@@ -177,34 +187,37 @@ impl WeavePeer {
         self.effects.push(IpamOutput::Answer { ticket, outcome });
     }
 
-    fn try_allocate(&mut self, what: &Allocate) -> Option<Outcome> {
-        let subnet = what.subnet.unwrap_or(self.config.default_subnet);
-        if let Some(held) = self.held.get_mut(&what.ident)
+    fn try_allocate(&mut self, allocation: &Allocate) -> Option<Outcome> {
+        let subnet = allocation.subnet.unwrap_or(self.config.default_subnet);
+        if let Some(held) = self.held.get_mut(&allocation.ident)
             && let Some(cidr) = held
                 .cidrs
                 .iter()
                 .find(|c| subnet.contains(u32::from(c.address())))
         {
             held.dead_since = None;
-            held.is_container |= what.is_container;
+            held.is_container |= allocation.is_container;
             return Some(Ok(Answer::Address(subnet.cidr(u32::from(cidr.address())))));
         }
+
         let universe = self.config.universe;
         if !subnet.range().overlaps(universe.range()) {
             return Some(Err(Refusal::OutOfRange { subnet, universe }));
         }
+
         let hosts = subnet.host_range().intersection(universe.range());
         if let Some(address) = hosts.and_then(|hosts| self.space.allocate(hosts)) {
             let cidr = subnet.cidr(address);
-            let ident = match what.ident.as_str() {
+            let ident = match allocation.ident.as_str() {
                 ANONYMOUS => cidr.address().to_string(),
                 ident => ident.to_owned(),
             };
             let held = self.held.entry(ident).or_default();
-            held.is_container |= what.is_container;
+            held.is_container |= allocation.is_container;
             held.cidrs.push(cidr);
             return Some(Ok(Answer::Address(cidr)));
         }
+
         self.ask_for_space(subnet.range());
         None
     }
@@ -223,8 +236,8 @@ impl WeavePeer {
         }
     }
 
-    fn send(&mut self, to: PeerName, what: &Unicast) {
-        let payload = what.encode();
+    fn send(&mut self, to: PeerName, unicast: &Unicast) {
+        let payload = unicast.encode();
         self.effects.push(IpamOutput::Unicast { to, payload });
     }
 
@@ -249,22 +262,27 @@ impl WeavePeer {
         if self.ring.is_empty() {
             return;
         }
-        for (ticket, what) in std::mem::take(&mut self.pending) {
-            let outcome = match &what {
-                Some(what) => self.try_allocate(what),
+        for (ticket, allocation) in std::mem::take(&mut self.pending) {
+            let outcome = match &allocation {
+                Some(allocation) => self.try_allocate(allocation),
                 None => Some(Ok(Answer::Done)),
             };
             match outcome {
                 Some(outcome) => self.answer(ticket, outcome),
-                None => self.pending.push((ticket, what)),
+                None => self.pending.push((ticket, allocation)),
             }
         }
     }
 
     fn cancel(&mut self, is_meant: impl Fn(&Ticket, Option<&str>) -> bool) {
-        let by = |what: &Option<Allocate>| what.as_ref().map(|what| what.ident.clone());
-        let is_meant =
-            |(ticket, what): &mut (Ticket, Option<Allocate>)| is_meant(ticket, by(what).as_deref());
+        let by = |allocation: &Option<Allocate>| {
+            allocation
+                .as_ref()
+                .map(|allocation| allocation.ident.clone())
+        };
+        let is_meant = |(ticket, allocation): &mut (Ticket, Option<Allocate>)| {
+            is_meant(ticket, by(allocation).as_deref())
+        };
         let cancelled: Vec<_> = self.pending.extract_if(.., is_meant).collect();
         for (ticket, _) in cancelled {
             self.answer(ticket, Err(Refusal::Cancelled));
@@ -320,7 +338,8 @@ impl WeavePeer {
     }
 
     fn replace(&mut self, entries: Vec<Entry>) {
-        let (universe, seeds) = (self.ring.universe(), self.ring.seeds().to_vec());
+        let universe = self.ring.universe();
+        let seeds = self.ring.seeds().to_vec();
         let ring = Ring::restore(universe, self.config.name, entries, seeds);
         self.ring = ring.expect("it was a ring before");
     }
@@ -383,12 +402,14 @@ impl WeavePeer {
 
     /// Merges a received ring, either completely or not at all.
     fn merge(&mut self, theirs: &wire::ipam::Ring) {
-        let (us, universe) = (self.config.name, self.ring.universe());
+        let us = self.config.name;
+        let universe = self.ring.universe();
         let seeds = self.ring.seeds().to_vec();
         let is_ours = seeds.is_empty() || theirs.seeds.is_empty() || seeds == theirs.seeds;
         if !is_ours || (theirs.start, theirs.end) != (universe.start, universe.end) {
             return;
         }
+
         let Some(entries) = self.merged(&theirs.entries) else {
             return;
         };
@@ -400,6 +421,7 @@ impl WeavePeer {
         let Ok(ring) = Ring::restore(universe, us, entries, seeds) else {
             return;
         };
+
         let owned = merge_ranges(ring.owned_ranges(us));
         let all = merge_ranges([self.space.owned_ranges(), owned.clone()].concat());
         let mut lost = Space::new();
@@ -415,10 +437,12 @@ impl WeavePeer {
 
     /// Returns the merged entries, or `None` if addresses in use here would pass to another peer.
     fn merged(&self, theirs: &[Entry]) -> Option<Vec<Entry>> {
-        let (us, ours) = (self.config.name, self.ring.entries());
+        let us = self.config.name;
+        let ours = self.ring.entries();
         let Some(last) = ours.last() else {
             return Some(theirs.to_vec());
         };
+
         let mut merged: BTreeMap<u32, Entry> = ours.iter().map(|e| (e.token, *e)).collect();
         for entry in theirs {
             let after = ours.partition_point(|mine| mine.token <= entry.token);
@@ -450,6 +474,7 @@ impl WeavePeer {
                 merged.insert(entry.token, *entry);
             }
         }
+
         Some(self.clipped(merged.into_values().collect()))
     }
 
@@ -480,10 +505,11 @@ impl Allocator for WeavePeer {
                 self.pending.push((ticket, None));
                 return;
             }
-            Request::Allocate(what) => {
+            Request::Allocate(allocation) => {
                 let has_ring = !self.ring.is_empty();
-                let Some(outcome) = has_ring.then(|| self.try_allocate(&what)).flatten() else {
-                    self.pending.push((ticket, Some(what)));
+                let Some(outcome) = has_ring.then(|| self.try_allocate(&allocation)).flatten()
+                else {
+                    self.pending.push((ticket, Some(allocation)));
                     return self.finish();
                 };
                 outcome
@@ -514,6 +540,7 @@ impl Allocator for WeavePeer {
             Request::Seed => unreachable!("Weave Net has no such request"),
             Request::TakeOver(wanted) => self.take_over(&wanted.peer),
         };
+
         self.answer(ticket, outcome);
         self.finish();
     }
@@ -640,6 +667,7 @@ impl Allocator for WeavePeer {
             addresses: 0,
             is_known: is_known(peer),
         };
+
         IpamStatus {
             phase: Phase::Ready,
             universe: self.config.universe,

@@ -116,6 +116,7 @@ impl<'a> World<'a> {
         let base = clock::base();
         let sites = plan.sites.iter().cloned().enumerate();
         let peers: Vec<_> = sites.map(|(n, site)| Peer::new(n, site, base)).collect();
+
         let mut queue = Queue::new();
         for (n, site) in plan.sites.iter().enumerate() {
             queue.push(site.start_at, Happening::Start(n));
@@ -123,6 +124,7 @@ impl<'a> World<'a> {
         for (n, (at, _)) in plan.events.iter().enumerate() {
             queue.push(*at, Happening::Planned(n));
         }
+
         let names = plan.sites.iter().map(|site| site.name);
         Self {
             plan,
@@ -184,6 +186,7 @@ impl<'a> World<'a> {
             peer.doomed = None;
             peer.is_to_be_wiped = false;
         }
+
         for n in 0..self.peers.len() {
             self.namesake(n, false)?;
             self.set_disk_full(n, false)?;
@@ -193,6 +196,7 @@ impl<'a> World<'a> {
                 self.start(n)?;
             }
         }
+
         self.divided();
         Ok(())
     }
@@ -288,6 +292,7 @@ impl<'a> World<'a> {
         if self.peers[n].is_running() || self.peers[n].fate != Fate::Here {
             return Ok(());
         }
+
         let was_blank = self.peers[n].rows.is_empty();
         let is_to_be_wiped = std::mem::take(&mut self.peers[n].is_to_be_wiped);
         if is_to_be_wiped && self.may_lose_disk(n) {
@@ -303,6 +308,7 @@ impl<'a> World<'a> {
             };
             format!("{n}{kind} starts as run {}", peer.run + 1)
         });
+
         let is_blank = self.peers[n].rows.is_empty() && !was_blank;
         let mut seed = [0; 32];
         self.rng.fill_bytes(&mut seed);
@@ -313,11 +319,13 @@ impl<'a> World<'a> {
         }
         peer.start(self.plan, seed, now)
             .map_err(|error| format!("{n} does not start: {error}"))?;
+
         let containers = peer.containers.clone();
         let is_running = |ident: &str| containers.get(ident).copied().unwrap_or(false);
         peer.promises.restart(is_running);
         let running = containers.iter().filter(|(_, runs)| **runs);
         let running = running.map(|(ident, _)| ident.clone()).collect();
+
         let local = peer.local(now);
         let known = BTreeMap::from([(peer.site.name, super::peer::nickname(n))]);
         let namesake = peer.namesake();
@@ -328,11 +336,13 @@ impl<'a> World<'a> {
         if peer.has_namesake {
             ipam.handle_namesake(Some(namesake), local);
         }
+
         peer.owned = owned(peer);
         peer.is_touched = true;
         self.after_input(n)?;
         self.tell_living(n)?;
         self.reach_changed();
+
         let run = self.peers[n].run;
         let first = self.now + Duration::from_millis(self.rng.random_range(0..30_000));
         self.queue.push(first, Happening::Gossip { site: n, run });
@@ -409,28 +419,32 @@ impl<'a> World<'a> {
         if self.peers[n].fate != Fate::Perished || !self.may_come_back(n) {
             return Ok(());
         }
+
         let peer = &mut self.peers[n];
         peer.fate = Fate::Here;
         peer.is_outlaw |= peer.is_taken_over;
         if peer.is_taken_over {
             let mut others = self.peers.iter().filter(|other| other.is_running());
             let is_second = others.any(|other| other.is_taken_over);
-            let what = if is_second {
+            let fault = if is_second {
                 "revive when removed, beside another"
             } else {
                 "revive when removed"
             };
-            *self.faults.entry(what).or_default() += 1;
+            *self.faults.entry(fault).or_default() += 1;
         }
+
         self.befell("revive", || format!("{n} was not dead after all"));
         self.start(n)
     }
 
     fn timer(&mut self, n: usize, run: u32) -> Result<(), Violation> {
-        let (now, peer) = (self.now, &mut self.peers[n]);
+        let now = self.now;
+        let peer = &mut self.peers[n];
         if peer.run != run || peer.armed != Some(now) {
             return Ok(());
         }
+
         peer.armed = None;
         for _ in 0..TIMER_REPEATS_MAX {
             let peer = &mut self.peers[n];
@@ -462,7 +476,8 @@ impl<'a> World<'a> {
         let Some(at) = peer.ipam.as_ref().and_then(|ipam| ipam.poll_timeout()) else {
             return Ok(());
         };
-        let (at, run) = (peer.virtual_time(at).max(now), peer.run);
+        let at = peer.virtual_time(at).max(now);
+        let run = peer.run;
         if peer.armed.is_none_or(|armed| armed > at || armed < now) {
             peer.armed = Some(at);
             self.queue.push(at, Happening::Timer { site: n, run });
@@ -472,7 +487,8 @@ impl<'a> World<'a> {
 
     /// Carries all outputs out, or dies meanwhile.
     fn drain(&mut self, n: usize) -> Result<(), Violation> {
-        let (mut count, most) = (0, OUTPUTS_MAX + self.peers[n].waiting.len());
+        let mut count = 0;
+        let most = OUTPUTS_MAX + self.peers[n].waiting.len();
         loop {
             self.fail_writes(n);
             let Some(ipam) = &mut self.peers[n].ipam else {
@@ -494,7 +510,8 @@ impl<'a> World<'a> {
     }
 
     fn carry_out(&mut self, n: usize, outputs: Vec<IpamOutput>) -> Result<(), Violation> {
-        let (mut failures, mut is_broadcast) = (Vec::new(), false);
+        let mut failures = Vec::new();
+        let mut is_broadcast = false;
         for output in outputs {
             match &mut self.peers[n].doomed {
                 Some(0) => {
@@ -534,10 +551,12 @@ impl<'a> World<'a> {
                 }
             }
         }
+
         // The state is told as it is when all outputs are done.
         if is_broadcast {
             self.broadcast(n);
         }
+
         let local = self.peers[n].local(self.now);
         for (to, error) in failures {
             let ipam = self.peers[n].ipam.as_mut().expect("it did not crash");
@@ -557,6 +576,7 @@ impl<'a> World<'a> {
         let peer = &mut self.peers[n];
         let local = peer.local(now);
         let is_cancelled = event != ContainerEvent::Started;
+
         peer.promises.expire(local);
         peer.containers.insert(ident.to_owned(), !is_cancelled);
         match event {
@@ -574,10 +594,12 @@ impl<'a> World<'a> {
                 peer.void(ident);
             }
         }
+
         let asked_by = |waiting: &super::peer::Waiting| waiting.is_by(ident);
         for waiting in peer.waiting.values_mut().filter(|w| asked_by(w)) {
             waiting.may_be_cancelled |= is_cancelled;
         }
+
         let Some(ipam) = &mut peer.ipam else {
             return Ok(());
         };
@@ -585,8 +607,8 @@ impl<'a> World<'a> {
         self.after_input(n)
     }
 
-    fn befell(&mut self, what: &'static str, line: impl FnOnce() -> String) {
-        *self.faults.entry(what).or_default() += 1;
+    fn befell(&mut self, fault: &'static str, line: impl FnOnce() -> String) {
+        *self.faults.entry(fault).or_default() += 1;
         self.trace(line);
     }
 

@@ -55,7 +55,7 @@ fn usable(peer: &Peer) -> Vec<u32> {
 fn is_removed(world: &World, scene: &Scene, at: usize) -> bool {
     let mut wishes = scene.wishes.iter().zip(&world.fates);
     wishes.any(|(wish, fate)| {
-        matches!(*wish, Wish::TakeOver { of, .. } if of == at) && *fate != Fate::Open
+        matches!(*wish, Wish::TakeOver { of: removed, .. } if removed == at) && *fate != Fate::Open
     })
 }
 
@@ -131,10 +131,10 @@ fn nothing_lost(world: &World, scene: &Scene) -> Result<(), String> {
 fn was_given_up(world: &World, scene: &Scene, wish: usize, peer: usize) -> bool {
     scene.wishes.iter().enumerate().any(|(other, wished)| {
         let is_meant = match *wished {
-            Wish::Free { wish: of } => of == wish,
-            Wish::Leave { peer: of } | Wish::Perish { peer: of } | Wish::TakeOver { of, .. } => {
-                of == peer
-            }
+            Wish::Free { wish: freed } => freed == wish,
+            Wish::Leave { peer: gone }
+            | Wish::Perish { peer: gone }
+            | Wish::TakeOver { of: gone, .. } => gone == peer,
             // What was granted before is lost then, and said to be.
             Wish::Forget { .. }
             | Wish::Allocate { .. }

@@ -15,7 +15,7 @@ pub fn heal(world: &World, scene: &Scene) -> Result<(), String> {
             world.queue.clear();
         }
         let how = if is_lost { "lost" } else { "arrived" };
-        rest(&mut world, scene).map_err(|what| format!("after all in flight {how}: {what}"))?;
+        rest(&mut world, scene).map_err(|reason| format!("after all in flight {how}: {reason}"))?;
     }
     Ok(())
 }
@@ -27,6 +27,7 @@ fn rest(world: &mut World, scene: &Scene) -> Result<(), String> {
     world.calm(scene)?;
     served(world, scene)?;
     do_as_operator(world, scene)?;
+
     check_at_rest(world, scene)?;
     for (wish, fate) in world.fates.iter().enumerate() {
         if *fate == Fate::Waits {
@@ -37,6 +38,7 @@ fn rest(world: &mut World, scene: &Scene) -> Result<(), String> {
             ));
         }
     }
+
     agree(world)?;
     kept(world, scene)?;
     probe(world, scene)
@@ -100,7 +102,8 @@ fn agree(world: &World) -> Result<(), String> {
         let Some(ipam) = &peer.ipam else { continue };
         let status = ipam.status();
         if !status.contested.is_empty() || !status.unconfirmed.is_empty() {
-            let (contested, unconfirmed) = (status.contested, status.unconfirmed);
+            let contested = status.contested;
+            let unconfirmed = status.unconfirmed;
             return Err(format!(
                 "still disputed at {}: {contested:?}, unconfirmed {unconfirmed:?}",
                 peer.number

@@ -98,10 +98,12 @@ impl Peer {
             },
             reclaim_after: scene.staging.reclaim_after,
         };
+
         let stored = rows.clone().into_iter().collect();
         let mut ipam =
             Ipam::new(config, stored, [0; 32], *BASE + now).map_err(|e| e.to_string())?;
         ipam.handle_targets(PEERS - 1);
+
         let mut peer = Self {
             number,
             ipam: Some(ipam),
@@ -112,6 +114,7 @@ impl Peer {
             timers: scene.timers,
             digest: OnceCell::new(),
         };
+
         peer.drain(out)?;
         peer.sight(sight, out)?;
         Ok(peer)
@@ -181,8 +184,8 @@ impl Peer {
             }),
             Wish::Free { wish } => Request::Delete(Delete { ident: ident(wish) }),
             Wish::Leave { .. } => Request::Leave,
-            Wish::TakeOver { of, .. } => Request::TakeOver(TakeOver {
-                peer: name(of).to_string(),
+            Wish::TakeOver { of: removed, .. } => Request::TakeOver(TakeOver {
+                peer: name(removed).to_string(),
                 is_forced: false,
             }),
             Wish::Perish { .. }
@@ -190,6 +193,7 @@ impl Peer {
             | Wish::Vanish { .. }
             | Wish::Return { .. } => return Err("nobody asks a peer for that".to_owned()),
         };
+
         self.tell(out, |ipam, now| {
             ipam.handle_request(Ticket(wish as u64), request, now)
         })
@@ -292,6 +296,7 @@ impl Peer {
         let Some(ipam) = &mut self.ipam else {
             return Ok(());
         };
+
         let mut done = 0;
         while let Some(output) = ipam.poll_output() {
             done += 1;

@@ -89,6 +89,7 @@ impl World {
             Ok::<_, String>(Rc::new(peer))
         };
         let peers = [start(0)?, start(1)?, start(2)?];
+
         let mut world = Self {
             peers,
             queue: Vec::new(),
@@ -99,6 +100,7 @@ impl World {
             duplicates: scene.duplicates,
             cuts: scene.cuts,
         };
+
         world.send_all(scene, sent)?;
         if scene.is_settled {
             world.calm(scene)?;
@@ -129,11 +131,13 @@ impl World {
                 }
             }
         }
+
         let asks = (0..scene.wishes.len()).filter(|&wish| self.can_ask(scene, wish));
         actions.extend(asks.map(Action::Ask));
         let timers =
             (0..PEERS).filter(|&peer| self.peers[peer].timers > 0 && !self.peers[peer].is_gone());
         actions.extend(timers.map(Action::Timer));
+
         if self.crashes > 0 {
             let alive = (0..PEERS).filter(|&peer| !self.peers[peer].is_gone());
             actions.extend(alive.map(Action::Crash));
@@ -166,7 +170,9 @@ impl World {
                 let peer = scene.wishes[wish].peer(scene);
                 matches!(self.fates[wish], Fate::Granted(_)) && !self.peers[peer].is_gone()
             }
-            Wish::TakeOver { peer, of } => !self.peers[peer].is_gone() && self.peers[of].is_gone(),
+            Wish::TakeOver { peer, of: removed } => {
+                !self.peers[peer].is_gone() && self.peers[removed].is_gone()
+            }
         }
     }
 
@@ -254,6 +260,7 @@ impl World {
         for peer in &self.peers {
             peer.digest().hash(&mut hasher);
         }
+
         let mut flying: Vec<u64> = self
             .queue
             .iter()
@@ -261,6 +268,7 @@ impl World {
             .collect();
         flying.sort_unstable();
         flying.hash(&mut hasher);
+
         (
             &self.fates,
             self.cut,
@@ -282,17 +290,17 @@ impl World {
                 payload,
             } = message;
             let first = payload.first().filter(|_| *kind == Kind::Unicast);
-            let what = match first {
+            let content = match first {
                 Some(0) => "space request",
                 Some(1) => "ring",
                 Some(2) => "denial",
                 _ => "state",
             };
-            format!("{kind:?} {what} from {from} to {to}")
+            format!("{kind:?} {content} from {from} to {to}")
         };
         match action {
-            Action::Deliver(it) => format!("deliver {}", message(it)),
-            Action::Duplicate(it) => format!("deliver and keep {}", message(it)),
+            Action::Deliver(queued) => format!("deliver {}", message(queued)),
+            Action::Duplicate(queued) => format!("deliver and keep {}", message(queued)),
             Action::Ask(_)
             | Action::Timer(_)
             | Action::Crash(_)
@@ -350,10 +358,12 @@ impl World {
             | Wish::Leave { .. }
             | Wish::TakeOver { .. } => {}
         }
-        if let Wish::TakeOver { of, .. } = scene.wishes[wish] {
+
+        if let Wish::TakeOver { of: removed, .. } = scene.wishes[wish] {
             // Nobody takes over from a peer of which something may still arrive.
-            self.queue.retain(|message| message.from != of);
+            self.queue.retain(|message| message.from != removed);
         }
+
         self.with(scene, peer, choice, |peer, sent| {
             peer.ask(scene, wish, sent)
         })
@@ -492,6 +502,7 @@ impl World {
             }
             return Ok(());
         }
+
         let message = Message {
             from,
             to,
@@ -505,6 +516,7 @@ impl World {
         {
             return Ok(());
         }
+
         if matches!(kind, Kind::Neighbour | Kind::Broadcast) {
             let is_alike = |queued: &Rc<Message>| {
                 queued.from == from
@@ -517,6 +529,7 @@ impl World {
                 self.queue.remove(oldest);
             }
         }
+
         self.queue.push(Rc::new(message));
         Ok(())
     }

@@ -24,10 +24,10 @@ impl World<'_> {
             if known != expected {
                 let missing = expected
                     .names()
-                    .find(|of| !known.names().any(|has| has == *of));
+                    .find(|name| !known.names().any(|has| has == *name));
                 let surplus = known
                     .names()
-                    .find(|of| !expected.names().any(|has| has == *of));
+                    .find(|name| !expected.names().any(|has| has == *name));
                 return Err(format!(
                     "{n} lacks {missing:?} and has {surplus:?} too much"
                 ));

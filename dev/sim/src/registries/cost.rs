@@ -79,10 +79,8 @@ pub fn measure(peers: usize, names_each: u8) -> Result<Cost, Violation> {
     let before = world.traffic.clone();
     let change = |world: &mut World<'_>, count: usize| {
         // Each name goes and comes again a while later.
-        let (site, number) = (
-            count * 7 % peers,
-            (count / 2 % usize::from(names_each)) as u8,
-        );
+        let site = count * 7 % peers;
+        let number = (count / 2 % usize::from(names_each)) as u8;
         let event = if count.is_multiple_of(2) {
             Event::Remove(site, named(number))
         } else {
@@ -102,7 +100,8 @@ pub fn measure(peers: usize, names_each: u8) -> Result<Cost, Violation> {
     for other in 0..away {
         world.befall(&Event::Break(other, away))?;
     }
-    let (away_secs, back_secs) = (AWAY.as_secs() as usize, BACK.as_secs() as usize);
+    let away_secs = AWAY.as_secs() as usize;
+    let back_secs = BACK.as_secs() as usize;
     for count in 0..away_secs {
         change(&mut world, steady_secs + count)?;
     }

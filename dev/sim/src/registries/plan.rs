@@ -150,7 +150,7 @@ impl Plan {
     pub fn full_mesh(count: usize) -> Self {
         let mut plan = Self::line(&vec![false; count]);
         plan.edges = (0..count)
-            .flat_map(|one| (0..one).map(move |other| (other, one)))
+            .flat_map(|first| (0..first).map(move |second| (second, first)))
             .collect();
         plan
     }
@@ -163,6 +163,7 @@ impl Plan {
         // Mostly Wefts, sometimes half of them originals.
         let originals = [0.0, 0.0, 0.2, 0.5][rng.random_range(0..4)];
         let skewed = [0.0, 0.3, 1.0][rng.random_range(0..3)];
+
         let sites = (0..count).map(|n| {
             let is_original = rng.random_bool(originals);
             Site {
@@ -171,6 +172,7 @@ impl Plan {
                 ahead_secs: draw_skew(&mut rng, is_original, skewed),
             }
         });
+
         let mut plan = Self {
             sites: sites.collect(),
             edges: draw_edges(&mut rng, count),
@@ -178,6 +180,7 @@ impl Plan {
             calm_at: Duration::ZERO,
             delay_max: Duration::from_millis([2, 50, 400][rng.random_range(0..3)]),
         };
+
         plan.draw_events(&mut rng, skewed);
         let mut position = 0;
         plan.events.retain(|_| {
@@ -202,6 +205,7 @@ impl Plan {
         let site = rng.random_range(0..self.sites.len());
         let named = Named::draw(rng);
         let later = at + Duration::from_millis(rng.random_range(10..70_000));
+
         let event = match rng.random_range(0..20) {
             0..8 => Event::Add(site, named),
             8..11 => Event::Remove(site, named),

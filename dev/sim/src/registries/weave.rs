@@ -95,6 +95,7 @@ impl WeavePeer {
         if skew.unsigned_abs() > WINDOW_SECS {
             return Ok(Err(ClockSkew(skew)));
         }
+
         let mut seen = BTreeSet::new();
         let mut received = Received {
             timestamp: gossip.timestamp,

@@ -129,10 +129,12 @@ impl<'a> World<'a> {
             learns_at: None,
             armed: None,
         };
+
         let mut queue = Queue::new();
         for (n, (at, _)) in plan.events.iter().enumerate() {
             queue.push(*at, Happening::Planned(n));
         }
+
         let mut world = Self {
             plan,
             peers: plan.sites.iter().map(peer).collect(),
@@ -149,6 +151,7 @@ impl<'a> World<'a> {
             now: Duration::ZERO,
             trace,
         };
+
         for n in 0..plan.sites.len() {
             world.start(n).expect("a start breaks no rule");
         }
@@ -230,7 +233,8 @@ impl<'a> World<'a> {
             Event::Weather(weather) => self.weather = weather,
             Event::SetClock(n, ahead_secs) => {
                 self.peers[n].site.ahead_secs = ahead_secs;
-                let (unix_time, now) = (self.unix_time(n), self.instant());
+                let unix_time = self.unix_time(n);
+                let now = self.instant();
                 if let Some(Table::Weft(registry)) = &mut self.peers[n].table {
                     registry.handle_clock(unix_time, now);
                 }
@@ -298,8 +302,10 @@ impl<'a> World<'a> {
         if peer.table.is_some() || peer.has_perished {
             return Ok(());
         }
+
         self.trace(|| format!("start {n}"));
-        let (name, now) = (peer.site.name, self.instant());
+        let name = peer.site.name;
+        let now = self.instant();
         let table = if peer.site.is_original {
             Table::WeavePeer(WeavePeer::new(name))
         } else {
@@ -310,17 +316,21 @@ impl<'a> World<'a> {
             };
             Table::Weft(Box::new(Registry::new(name, config, now)))
         };
+
         let peer = &mut self.peers[n];
         peer.run += 1;
         peer.table = Some(table);
         (peer.learns_at, peer.armed) = (None, None);
-        let (run, alive) = (peer.run, peer.alive.clone());
+        let run = peer.run;
+        let alive = peer.alive.clone();
+
         let phase = Duration::from_millis(self.rng.random_range(0..30_000));
         self.queue.push(self.now + phase, Happening::Gossip(n, run));
         if self.peers[n].site.is_original {
             self.queue
                 .push(self.now + EXPIRE_INTERVAL, Happening::Expire(n, run));
         }
+
         self.learn(n)?;
         for named in &alive {
             self.register(n, named)?;
@@ -363,9 +373,11 @@ impl<'a> World<'a> {
     /// A name is taken from a container, however it is spelled.
     fn remove(&mut self, n: usize, named: &Named) -> Result<(), Violation> {
         let (hostname, container, address) = spelled(n, named);
-        let (now, unix) = (self.instant(), self.unix(n));
+        let now = self.instant();
+        let unix = self.unix(n);
         let peer = &mut self.peers[n];
         peer.alive.retain(|alive| !alive.means(named));
+
         match &mut peer.table {
             Some(Table::Weft(registry)) => {
                 registry.remove(&remove(n, named), now);
@@ -383,7 +395,9 @@ impl<'a> World<'a> {
     }
 
     fn die(&mut self, n: usize, container: u8) -> Result<(), Violation> {
-        let (now, unix, id) = (self.instant(), self.unix(n), ident(n, container));
+        let now = self.instant();
+        let unix = self.unix(n);
+        let id = ident(n, container);
         let peer = &mut self.peers[n];
         peer.alive.retain(|alive| alive.container != container);
         match &mut peer.table {
@@ -436,6 +450,7 @@ impl<'a> World<'a> {
     fn drain(&mut self, n: usize) -> Result<(), Violation> {
         self.steps += 1;
         let is_checked = self.peers.len() <= CHECKED_MAX;
+
         for _ in 0..OUTPUTS_MAX {
             let Some(Table::Weft(registry)) = &mut self.peers[n].table else {
                 return Ok(());
@@ -495,7 +510,8 @@ impl<'a> World<'a> {
     }
 
     fn for_originals(&mut self, n: usize, entries: Vec<Entry>) -> Option<Arc<[u8]>> {
-        let (now, unix) = (self.instant(), self.unix(n));
+        let now = self.instant();
+        let unix = self.unix(n);
         let payload = match &mut self.peers[n].table {
             Some(Table::Weft(registry)) => registry.encode_for_weave(entries, now),
             Some(Table::WeavePeer(_)) | None => Some(nameserver::encode(unix, entries)),
@@ -534,9 +550,9 @@ impl<'a> World<'a> {
         Delivery::Neighbour(self.peers[n].site.name)
     }
 
-    fn speak_weft(&self, one: usize, other: usize) -> bool {
+    fn speak_weft(&self, first: usize, second: usize) -> bool {
         let is_original = |n: usize| self.peers[n].site.is_original;
-        !is_original(one) && !is_original(other)
+        !is_original(first) && !is_original(second)
     }
 
     fn view(&self, n: usize) -> MeshView {
@@ -545,6 +561,7 @@ impl<'a> World<'a> {
         let neighbours = self.neighbours(n);
         let wefts = neighbours.iter().filter(|to| self.speak_weft(n, **to));
         let wefts = wefts.count();
+
         MeshView {
             unreachable_by_frames: BTreeSet::new(),
             peers: known.collect(),

@@ -56,12 +56,14 @@ impl World {
         if self.hosts[site].node.is_none() {
             return Ok(());
         }
+
         let run = self.hosts[site].run;
         let is_there = |liar: &Liar| (liar.site, liar.run) == (site, run) && !liar.is_closed;
         let at = match self.liars.iter().position(is_there) {
             Some(at) => at,
             None => self.let_liar_in(site)?,
         };
+
         for _ in 0..self.rng.random_range(1..5) {
             let lies = self.draw_lies(at);
             let content = GossipContent::Payload(wire::topology::encode(&lies));
@@ -114,7 +116,9 @@ impl World {
         let now = self.instant();
         let link = self.next_inbound(site);
         let host = &self.hosts[site];
-        let (run, local) = (host.run, host.listen_address());
+        let run = host.run;
+        let local = host.listen_address();
+
         let number = u64::try_from(self.liars.len()).expect("few liars");
         let name = PeerName::from_u64(0x0200_0000_ff00 + number);
         let mut config = MeshConfig::new(name, "a liar");
@@ -122,6 +126,7 @@ impl World {
         (config.min_protocol_version, config.max_protocol_version) = host.site.versions;
         config.discovery = false;
         config.announce_weft = self.rng.random();
+
         let mut seed = [0; 32];
         self.rng.fill_bytes(&mut seed);
         let remote = SocketAddr::new("203.0.113.66".parse().expect("an address"), 40_000);
@@ -129,6 +134,7 @@ impl World {
         let peer = DirectPeer::new("victim".to_owned(), local.ip(), Some(PORT));
         mesh.connect(vec![peer], false, now);
         mesh.handle_link_connected(LinkId::outbound(0), remote, local, self.link_seed(), now);
+
         self.liars.push(Liar {
             mesh,
             site,
@@ -138,6 +144,7 @@ impl World {
             is_closed: false,
         });
         let at = self.liars.len() - 1;
+
         self.accepted((site, run), link, (local, remote))?;
         self.talk(at)?;
         Ok(at)
@@ -148,7 +155,9 @@ impl World {
         let now = self.instant();
         for _ in 0..TALK_ROUNDS_MAX {
             let liar = &mut self.liars[at];
-            let (site, run, link) = (liar.site, liar.run, liar.link);
+            let site = liar.site;
+            let run = liar.run;
+            let link = liar.link;
             let heard = std::mem::take(&mut liar.heard);
             let mut said = Vec::new();
             if !heard.is_empty() {
@@ -198,6 +207,7 @@ impl World {
         let known = self.liars[at].mesh.status(self.instant()).peers;
         let names: Vec<PeerName> = self.hosts.iter().map(|host| host.site.name).collect();
         let count = self.rng.random_range(1..4);
+
         let mut lies = Vec::new();
         for _ in 0..count {
             let name = names[self.rng.random_range(0..names.len())];
@@ -240,7 +250,8 @@ impl World {
     pub(super) fn stranger(&mut self, site: usize) -> Result<(), Violation> {
         let link = self.next_inbound(site);
         let host = &self.hosts[site];
-        let (run, local) = (host.run, host.listen_address());
+        let run = host.run;
+        let local = host.listen_address();
         let remote = "203.0.113.77:4711".parse().expect("an address");
         self.accepted((site, run), link, (local, remote))?;
         let opening = self.rng.random_range(0..OPENINGS.len());
@@ -262,6 +273,7 @@ impl World {
             .values()
             .map(|neighbour| neighbour.link)
             .collect();
+
         for _ in 0..10 {
             let link = match known.len() {
                 0 => LinkId::outbound(self.rng.random_range(0..4)),

@@ -34,7 +34,8 @@ impl World {
         name: &Hostname,
     ) -> Option<Result<Vec<Ipv4Addr>, LookupError>> {
         let host = Some(&self.hosts[site]).filter(|host| host.power == Power::Running)?;
-        let (lookup, mut responder) = (Lookup::new(name, 1), Responder::new(1, [0; 32]));
+        let lookup = Lookup::new(name, 1);
+        let mut responder = Responder::new(1, [0; 32]);
         match responder.answer(&host.zone, lookup.message(), Transport::Datagram) {
             QueryAction::Reply(response) => Some(lookup.addresses(response)),
             QueryAction::Wait | QueryAction::Forward { .. } | QueryAction::Ignore => None,

@@ -57,11 +57,10 @@ impl World {
         remote: SocketAddr,
     ) {
         self.trace(|| format!("site {site} punches {remote} from port {port}"));
-        let (local, run) = (
-            SocketAddr::new(self.hosts[site].site.ip, port),
-            self.hosts[site].run,
-        );
+        let local = SocketAddr::new(self.hosts[site].site.ip, port);
+        let run = self.hosts[site].run;
         let public = self.translate(site, (local, remote), true);
+
         let until = self.now + PUNCH_TIMEOUT;
         let ours = Punch {
             site,
@@ -71,9 +70,13 @@ impl World {
             public,
             until,
         };
+
         self.reach.punches.retain(|_, punch| self.now < punch.until);
         let theirs = self.reach.punches.remove(&(remote, public));
-        match (theirs.filter(|it| self.network.passes(site, it.site)), link) {
+        match (
+            theirs.filter(|punch| self.network.passes(site, punch.site)),
+            link,
+        ) {
             // The acceptor is always first, because the dialler waits for its reply.
             (Some(theirs), Some(link))
                 if theirs.link.is_none() && theirs.run == self.hosts[theirs.site].run =>

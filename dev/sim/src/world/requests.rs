@@ -16,13 +16,13 @@ use crate::violation::Violation;
 
 /// How much later than promised an answer may come.
 const LATE_MAX: Duration = Duration::from_millis(1);
-/// How often a quiet cluster is asked again by those it did not serve: donors are drawn by lot.
+/// How often unserved sites of a quiet cluster ask again, because donors are chosen at random.
 const ROUNDS_MAX: usize = 20;
 
 /// An answer, and how long it took.
 #[derive(Debug, Clone)]
 pub struct Answered {
-    /// By which site.
+    /// The site that answered.
     pub site: usize,
     /// When it was asked, in virtual time.
     pub asked_at: Duration,
@@ -56,6 +56,7 @@ impl World {
             Who::Container(number) | Who::Service(number) => format!("s{site}-{number}"),
             Who::Nobody => format!("s{site}-nobody"),
         };
+
         let request = match ask {
             Ask::Allocate { who, wait, .. } => Request::Allocate(Allocate {
                 ident: name(who),
@@ -65,7 +66,8 @@ impl World {
                 wait: *wait,
             }),
             Ask::Delete(who) => {
-                let (ident, host) = (name(who), &mut self.hosts[site]);
+                let ident = name(who);
+                let host = &mut self.hosts[site];
                 if host.power == Power::Running {
                     for address in host.promises.of(&ident) {
                         self.users.remove(address);
@@ -78,6 +80,7 @@ impl World {
                 Request::Prime(WaitPolicy::Short)
             }
         };
+
         self.ask(site, request)
     }
 
@@ -101,6 +104,7 @@ impl World {
                 asked.request
             ));
         };
+
         self.trace(|| format!("{site} answers {:?}: {outcome:?}", asked.request));
         let took = self.hosts[site].local(self.now) - asked.local;
         if asked.is_short() && took > PATIENCE + LATE_MAX {
@@ -109,12 +113,14 @@ impl World {
                 asked.request
             ));
         }
+
         self.answers.push(Answered {
             site,
             asked_at: asked.at,
             took,
             outcome: outcome.clone(),
         });
+
         match (&asked.request, outcome) {
             (Request::Allocate(Allocate { ident, .. }), Ok(Answer::Address(cidr))) => {
                 let address = u32::from(cidr.address());
@@ -251,6 +257,7 @@ impl World {
         let Some(universe) = &self.universe else {
             return false;
         };
+
         let names: Vec<_> = component
             .iter()
             .map(|site| self.hosts[*site].site.name)
@@ -260,6 +267,7 @@ impl World {
         let entries = status.and_then(|status| status.entries).unwrap_or_default();
         let owned = entries.iter().filter(|entry| names.contains(&entry.peer));
         let owned = owned.map(|entry| Range::new(entry.token, entry.token + entry.size));
+
         let hosts = universe.host_range();
         let nodes = component
             .iter()
@@ -269,6 +277,7 @@ impl World {
             .flat_map(|ipam| ipam.status().unconfirmed);
         let is_owner_away = entries.iter().any(|entry| !names.contains(&entry.peer));
         let fences: Vec<Range> = fences.filter(|_| is_owner_away).collect();
+
         let is_free = |address| {
             let is_held = fences.iter().any(|fence| fence.contains(address));
             !is_held && !self.users.contains_key(&address)

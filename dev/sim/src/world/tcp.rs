@@ -17,7 +17,7 @@ use crate::violation::Violation;
 
 /// How long a kernel keeps trying to connect to somebody who does not answer.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Most a router may hand over for one link that does not take it.
+/// The most bytes that a router may queue on a stalled link.
 const QUEUED_MAX_BYTES: usize = 32 << 20;
 /// The payload of a full segment: the daemon's MSS for IPv4, less the timestamp option.
 const SEGMENT_BYTES: usize = 500;
@@ -29,7 +29,8 @@ const RETRANSMIT: Duration = Duration::from_millis(500);
 impl World {
     pub(super) fn dial(&mut self, site: usize, link: LinkId, remote: SocketAddr) {
         self.trace(|| format!("site {site} dials {remote}"));
-        let (run, to) = (self.hosts[site].run, self.routed(site, remote));
+        let run = self.hosts[site].run;
+        let to = self.routed(site, remote);
         let mut fail = |error, after| {
             let event = Event::DialFailed {
                 site,
@@ -39,6 +40,7 @@ impl World {
             };
             self.queue.push(self.now + after, event);
         };
+
         let Some(to) = to else {
             return fail("connection timed out", CONNECT_TIMEOUT);
         };
@@ -46,10 +48,12 @@ impl World {
         if is_filtered || !self.network.passes(site, to) || self.hosts[to].is_silent() {
             return fail("connection timed out", CONNECT_TIMEOUT);
         }
+
         let delay = self.network.delay(site, to);
         if remote.port() != PORT || self.hosts[to].power == Power::Stopped {
             return fail("connection refused", 2 * delay);
         }
+
         let local = self.hosts[site].ephemeral_address();
         let public = self.translate(site, (local, remote), true);
         self.open_stream((site, link), [local, public], to, [remote; 2]);
@@ -63,9 +67,11 @@ impl World {
         to: usize,
         remote: [SocketAddr; 2],
     ) {
-        let (run, delay) = (self.hosts[site].run, self.network.delay(site, to));
+        let run = self.hosts[site].run;
+        let delay = self.network.delay(site, to);
         let accepted = self.next_inbound(to);
         let acceptor_run = self.hosts[to].run;
+
         let end = |site, run, link, [address, public]: [SocketAddr; 2]| End {
             site,
             run,
@@ -82,11 +88,13 @@ impl World {
             end(site, run, link, local),
             end(to, acceptor_run, accepted, remote),
         ];
+
         let stream = self.streams.add(Stream {
             ends,
             is_dropped: false,
         });
         self.trace(|| format!("stream {stream} from {site} to {to}"));
+
         let answer = Event::SynAck {
             stream,
             site,
@@ -102,8 +110,11 @@ impl World {
             return Ok(());
         };
         let [dialler, acceptor] = &mut stream.ends;
-        let (link, local, remote) = (acceptor.link, acceptor.address, dialler.public);
-        let (site, run) = (acceptor.site, acceptor.run);
+        let link = acceptor.link;
+        let local = acceptor.address;
+        let remote = dialler.public;
+        let site = acceptor.site;
+        let run = acceptor.run;
         acceptor.is_open = self.hosts[site].run == run && self.hosts[site].node.is_some();
         self.accepted((site, run), link, (local, remote))
     }
@@ -115,7 +126,7 @@ impl World {
         LinkId::inbound(host.accepted - 1)
     }
 
-    /// What the system of a host gives for a new link.
+    /// Draws the random seed that a host supplies for a new link.
     pub(super) fn link_seed(&mut self) -> LinkSeed {
         LinkSeed(self.rng.random::<[u8; 32]>().into())
     }
@@ -147,13 +158,16 @@ impl World {
             let error = "connection refused".to_owned();
             return self.input(site, run, Input::DialFailed { link, error });
         };
+
         let [dialler, acceptor] = &mut stream.ends;
-        let (local, remote) = (dialler.address, acceptor.public);
+        let local = dialler.address;
+        let remote = acceptor.public;
         let is_running = self.hosts[site].run == run && self.hosts[site].node.is_some();
         dialler.is_open = is_running && !dialler.is_done;
         if !dialler.is_open {
             return self.reset(id, 1);
         }
+
         let connected = Input::LinkConnected {
             link,
             local,
@@ -175,8 +189,9 @@ impl World {
         self.sent[site].writes += 1;
         let headers = bytes.len().div_ceil(SEGMENT_BYTES) * SEGMENT_HEADER_BYTES;
         self.sent[site].wire_bytes += (bytes.len() + headers) as u64;
+
         let found = self.streams.find(site, run, link);
-        // The other end may be gone already: the kernel would say so in its own time.
+        // The other end may be gone already; a real kernel would report that later.
         let Some((id, end)) = found else {
             return Ok(());
         };
@@ -184,6 +199,7 @@ impl World {
         if !stream.ends[end].is_open {
             return Err(format!("site {site} writes to a link it does not have"));
         }
+
         let sites = (stream.ends[end].site, stream.ends[1 - end].site);
         let receiver = &mut stream.ends[1 - end];
         receiver.incoming.extend(bytes);
@@ -192,6 +208,7 @@ impl World {
                 "site {site} queues without bound for a link that is stuck"
             ));
         }
+
         if !std::mem::replace(&mut receiver.is_scheduled, true) {
             // One acknowledgement covers all that arrives together.
             self.sent[sites.1].wire_bytes += SEGMENT_HEADER_BYTES as u64;
@@ -207,14 +224,21 @@ impl World {
         Ok(())
     }
 
-    /// Bytes arrive, cut anywhere.
+    /// Delivers bytes to an end, split at an arbitrary point.
     pub(super) fn segment(&mut self, id: StreamId, end: usize) -> Result<(), Violation> {
         let Some(stream) = self.streams.get_mut(id) else {
             return Ok(());
         };
-        let (from, to) = (&stream.ends[1 - end], &stream.ends[end]);
-        let (site, run, link) = (to.site, to.run, to.link);
-        let (sender_site, sender_run, sender_link) = (from.site, from.run, from.link);
+
+        let from = &stream.ends[1 - end];
+        let to = &stream.ends[end];
+        let site = to.site;
+        let run = to.run;
+        let link = to.link;
+        let sender_site = from.site;
+        let sender_run = from.run;
+        let sender_link = from.link;
+
         let is_cut = stream.is_dropped || !self.network.passes(site, sender_site);
         if is_cut || self.hosts[site].is_silent() {
             return self.retransmit(id, end);
@@ -222,6 +246,7 @@ impl World {
         if !to.is_open {
             return self.reset_with(id, 1 - end, |link, error| Input::LinkStale { link, error });
         }
+
         let receiver = &mut stream.ends[end];
         receiver.stalled_since = None;
         let waiting = receiver.incoming.len();
@@ -231,12 +256,14 @@ impl World {
         } else {
             waiting
         };
+
         let bytes: Vec<u8> = receiver.incoming.drain(..count).collect();
         receiver.is_scheduled = count < waiting;
         if count < waiting {
             let at = self.now + Duration::from_micros(self.rng.random_range(0..2000));
             self.queue.push(at, Event::Segment { stream: id, end });
         }
+
         if count > 0 {
             let bytes = self
                 .network
@@ -262,7 +289,9 @@ impl World {
                 .push(self.now + RETRANSMIT, Event::Segment { stream: id, end });
         }
 
-        let (site, run, link) = (sender.site, sender.run, sender.link);
+        let site = sender.site;
+        let run = sender.run;
+        let link = sender.link;
         if sender.is_open && !duration.is_zero() && self.hosts[site].power == Power::Running {
             return self.input(site, run, Input::LinkStalled { link, duration });
         }
@@ -270,8 +299,8 @@ impl World {
     }
 
     /// Makes a firewall between two sites drop their present connections without a reset.
-    pub fn forget_connections(&mut self, one: usize, two: usize) {
-        for id in self.streams.between(one, two) {
+    pub fn forget_connections(&mut self, first: usize, second: usize) {
+        for id in self.streams.between(first, second) {
             if let Some(stream) = self.streams.get_mut(id) {
                 stream.is_dropped = true;
             }
@@ -317,7 +346,7 @@ impl World {
         Ok(())
     }
 
-    /// A router ends a link: what it said before arrives, unless the way is cut, and then that it ended.
+    /// A router closes a link. Unless the path is cut, its earlier bytes arrive before the close.
     pub(super) fn part(&mut self, id: StreamId, end: usize) {
         self.end_stream(id, end, false);
     }
@@ -334,13 +363,16 @@ impl World {
         let Some(stream) = self.streams.get_mut(id) else {
             return;
         };
+
         stream.ends[end].is_open = false;
         stream.ends[end].is_done = true;
         stream.ends[end].incoming.clear();
+
         let other = &mut stream.ends[1 - end];
         if is_lost {
             other.incoming.clear();
         }
+
         let sites = (stream.ends[0].site, stream.ends[1].site);
         let at = self.now + self.network.delay(sites.0, sites.1);
         self.queue.push(
@@ -368,6 +400,7 @@ impl World {
         let Some(stream) = self.streams.get_mut(id) else {
             return Ok(());
         };
+
         if stream.is_dropped
             || !self
                 .network
@@ -375,23 +408,28 @@ impl World {
         {
             return Ok(());
         }
-        // Whoever does not hear of it is told when it next writes. A socket that is gone retransmits nothing.
+        // An end that misses the reset learns of it at its next write. A closed socket retransmits nothing.
         if self.hosts[stream.ends[end].site].power == Power::Suspended {
             stream.ends[end].incoming.clear();
             return Ok(());
         }
+
         let hit = &mut stream.ends[end];
         if hit.is_open && !hit.incoming.is_empty() {
-            // Nothing overtakes within a connection.
+            // A reset does not overtake earlier bytes of its connection.
             let again = Event::Reset { stream: id, end };
             self.queue.push(self.now + Duration::from_millis(1), again);
             return Ok(());
         }
-        let (site, run, link) = (hit.site, hit.run, hit.link);
+
+        let site = hit.site;
+        let run = hit.run;
+        let link = hit.link;
         let was_open = std::mem::replace(&mut hit.is_open, false);
         if stream.ends.iter().all(|end| !end.is_open) {
             self.streams.remove(id);
         }
+
         if was_open {
             let error = "connection reset by peer".to_owned();
             return self.input(site, run, input(link, error));

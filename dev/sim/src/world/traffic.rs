@@ -65,10 +65,11 @@ impl World {
         }
     }
 
-    /// Sends frames from the newcomer or a random site. They are no IP packets, and so cause no direct links.
+    /// Sends frames from the newcomer or a random site. They are not IP packets, so they cause no direct links.
     pub(super) fn send_traffic(&mut self) {
         self.traffic.is_due = false;
-        let (hosts, traffic) = (&self.hosts, &mut self.traffic);
+        let hosts = &self.hosts;
+        let traffic = &mut self.traffic;
         let running = (0..hosts.len()).filter(|site| hosts[*site].power == Power::Running);
         let Some(mut site) = running.choose(&mut traffic.rng) else {
             return;
@@ -97,6 +98,7 @@ impl World {
         if !copies.is_empty() && trail.hops.contains(&hop) {
             return Err(format!("a frame loops through the sites {:?}", path()));
         }
+
         if let Some(number) = delivered.filter(|number| *number < FIRST_NUMBER) {
             *self.delivered.entry((number, site)).or_default() += 1;
         }
@@ -110,6 +112,7 @@ impl World {
                 ));
             }
         }
+
         self.pass_on(site, trail, copies);
         Ok(())
     }

@@ -32,7 +32,8 @@ impl World {
     fn count_sent(&mut self, site: usize, datagram: &Datagram) {
         let host = &mut self.hosts[site];
         if host.forwarder.count_sent(datagram) {
-            let (run, event) = (host.run, SleeveEvent::Busy.on(datagram.link));
+            let run = host.run;
+            let event = SleeveEvent::Busy.on(datagram.link);
             self.queue.push(self.now, Event::News { site, run, event });
         }
     }
@@ -42,18 +43,21 @@ impl World {
         if datagram.kind == Kind::Tcp {
             return self.transmit_in_stream(site, datagram);
         }
+
         let host = &self.hosts[site];
         let own = SocketAddr::new(host.site.ip, datagram.kind.port(host.udp_port));
         let from = self.translate(site, (own, datagram.to), false);
+
         // Where it would arrive matters for the MTU, even if a NAT does not let it in.
         let behind =
             |host: &crate::host::Host| host.site.nat.is_some_and(|nat| nat.ip == datagram.to.ip());
         let inside = self.reach.udp.receive(from, datagram.to, self.now);
-        let to = inside.and_then(|it| self.sites_by_ip.get(&it.ip()).copied());
+        let to = inside.and_then(|address| self.sites_by_ip.get(&address.ip()).copied());
         let to = to.or_else(|| self.routed(site, datagram.to));
         let Some(to) = to.or_else(|| self.hosts.iter().position(behind)) else {
             return;
         };
+
         let host = &self.hosts[site];
         let known = host
             .learned_mtus
@@ -75,9 +79,11 @@ impl World {
             };
             return self.queue.push(self.now, event);
         }
+
         let fragments = datagram.packet_bytes.div_ceil(known);
         let wire_bytes = datagram.packet_bytes + fragments * ETHERNET_HEADER_BYTES;
         self.sent[site].wire_bytes += wire_bytes as u64;
+
         let path: PathMtu = self.network.path_mtu(site, to);
         if datagram.df && datagram.packet_bytes > path.bytes {
             if path.truthful && self.network.passes(site, to) {
@@ -85,11 +91,13 @@ impl World {
             }
             return;
         }
+
         datagram.to = inside.unwrap_or(datagram.to);
         let ends = [site, to].map(|end| &self.hosts[end].site);
         if datagram.to.ip() != ends[1].ip || ends.iter().any(|end| end.blocks_udp) {
             return;
         }
+
         let delays =
             self.network
                 .copies((site, to), datagram.packet_bytes, &mut self.rng, self.now);
@@ -108,7 +116,8 @@ impl World {
     fn transmit_in_stream(&mut self, site: usize, datagram: Datagram) {
         if let Some(to) = self.through_tunnel(site, datagram.link) {
             self.sent[site].wire_bytes += datagram.packet_bytes as u64;
-            let (from, datagram) = (self.hosts[site].listen_address(), Box::new(datagram));
+            let from = self.hosts[site].listen_address();
+            let datagram = Box::new(datagram);
             let at = self.now
                 + self
                     .network
@@ -136,6 +145,7 @@ impl World {
         if host.power != Power::Running || is_misdirected {
             return Ok(());
         }
+
         let trail = std::mem::take(&mut datagram.trail);
         match host
             .forwarder

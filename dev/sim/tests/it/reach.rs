@@ -36,7 +36,7 @@ fn is_direct(world: &World, one: usize, two: usize) -> bool {
         return false;
     };
     let mut all = node.status(world.local(one)).mesh.connections.into_iter();
-    all.any(|it| it.remote == world.hosts[two].site.name && it.established)
+    all.any(|connection| connection.remote == world.hosts[two].site.name && connection.established)
 }
 
 fn all_exchange_frames(world: &mut World, sites: std::ops::Range<usize>) -> Result<(), String> {
@@ -76,12 +76,12 @@ fn every_pair_with_a_common_peer_exchanges_frames() {
             assert_eq!(all_exchange_frames(&mut world, 0..6), Ok(()), "seed {seed}");
         }
         // Hosts that share a router compete for its public port 6783.
-        let is_alone = |it: Nat| routers.iter().filter(|other| **other == Some(it)).count() == 1;
+        let is_alone = |nat: Nat| routers.iter().filter(|other| **other == Some(nat)).count() == 1;
         for (one, two) in (0..6).flat_map(|one| (0..one).map(move |two| (one, two))) {
             let [near, far] = [one, two].map(|site| &plan.sites[site]);
             let is_possible = match (near.nat, far.nat) {
                 (Some(a), Some(b)) if a != b => {
-                    [a, b].iter().all(|it| it.keeps_ports && is_alone(*it))
+                    [a, b].iter().all(|nat| nat.keeps_ports && is_alone(*nat))
                         && !near.blocks_udp
                         && !far.blocks_udp
                 }

@@ -96,10 +96,10 @@ fn a_hundred_peers_that_join_twenty_a_second_build_no_full_mesh_first() {
     // Each new connection gets the next serial number.
     let made = world.hosts.iter().map(|host| {
         let neighbours = host.forwarder.table.neighbours.values();
-        neighbours.map(|it| it.serial).max().unwrap()
+        neighbours.map(|neighbour| neighbour.serial).max().unwrap()
     });
     let connections = made.sum::<u64>() / 100;
-    let bytes = world.sent.iter().map(|it| it.wire_bytes).sum::<u64>() / 100;
+    let bytes = world.sent.iter().map(|sent| sent.wire_bytes).sum::<u64>() / 100;
     assert!(
         connections <= 25 && bytes <= 3_000_000,
         "{connections} connections, {bytes} bytes"
@@ -218,9 +218,9 @@ fn weave_net_and_full_mesh_peers_see_a_legal_topology_and_reach_everybody() {
     crowd.exchanges_frames().unwrap();
     let seen = topology(&crowd, 2);
     let lists = |from, to| {
-        seen.iter().any(|it| {
-            it.name == from
-                && it
+        seen.iter().any(|peer| {
+            peer.name == from
+                && peer
                     .connections
                     .iter()
                     .any(|link| link.remote == to && link.established)

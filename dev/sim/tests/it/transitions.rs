@@ -31,7 +31,7 @@ fn without_last(mut plan: Plan, seed: u64) -> Crowd {
 fn assert_undisturbed(crowd: &mut Crowd, fault: &[Fault], talkers: Range<usize>, floods: bool) {
     let (world, mut expected) = (&mut crowd.world, Vec::new());
     world.delivered.clear();
-    fault.iter().for_each(|it| world.befall(it).unwrap());
+    fault.iter().for_each(|fault| world.befall(fault).unwrap());
     for round in 0..250 {
         for from in talkers.clone() {
             let others = talkers.clone().filter(|to| *to != from);

@@ -20,9 +20,10 @@ pub(super) fn show(hosts: [&Host; 2], shell: &Shell) -> Outcome<()> {
         say(&format!("Skipped: {missing} is not installed."));
         return Ok(());
     }
+
     for (host, bridge) in hosts.into_iter().zip(BRIDGES) {
         match Dockerd::start_on(host, bridge) {
-            // It runs on until the testbed is swept.
+            // Docker Engine keeps running until the testbed is removed.
             Ok(engine) => std::mem::forget(engine),
             Err(error) => {
                 say(&format!(
@@ -32,17 +33,21 @@ pub(super) fn show(hosts: [&Host; 2], shell: &Shell) -> Outcome<()> {
             }
         }
     }
+
     say(
         "A container that is started through Weft's Docker proxy has its address and DNS name \
          before its command runs. One container sleeps on a, and one on c pings it by name.",
     );
+
     let docker = |host: &str| format!("on {host} docker $(on {host} weft config)");
-    let (on_a, on_c) = (docker("a"), docker("c"));
+    let on_a = docker("a");
+    let on_c = docker("c");
     for host in hosts.map(Host::name) {
-        // If `weft config` fails, the client would ask the engine itself.
+        // If `weft config` fails, the client would ask Docker Engine directly.
         let ask = format!("proxy=$(on {host} weft config) && on {host} docker $proxy version");
         shell.until(&ask, |_| true)?;
     }
+
     shell.show(&format!("{on_a} run -d --name kitchen {IMAGE} sleep 1000"))?;
     shell.show_when(
         &format!("{on_c} run --rm {IMAGE} ping -c 2 kitchen | grep -e PING -e loss"),

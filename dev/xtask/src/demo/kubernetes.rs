@@ -21,14 +21,17 @@ pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
     say(
         "A control plane and three nodes of Kubernetes start in namespaces on this machine. They have no pod network yet.",
     );
+
     let testbed = Testbed::new(&wish.testbed(), weft)?;
-    let (switch, control) = (testbed.switch("sw")?, testbed.host("control", 0)?);
+    let switch = testbed.switch("sw")?;
+    let control = testbed.host("control", 0)?;
     let [a, b, c] = [
         testbed.host("n1", 1)?,
         testbed.host("n2", 2)?,
         testbed.host("n3", 3)?,
     ];
     switch.network("192.0.2", &[&a, &b, &c, &control])?;
+
     let cluster = Cluster::start(&bundles, &control, &[&a, &b, &c])?;
     let show = |line: &str| {
         show_command(line);
@@ -38,6 +41,7 @@ pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
             .map(|output| show_output(&output))
     };
     show("kubectl get nodes")?;
+
     say("A Secret and one manifest give them an encrypted network.");
     show(
         "weft passphrase | kubectl -n kube-system create secret generic weft --from-file=passphrase=/dev/stdin",
@@ -46,6 +50,7 @@ pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
         "weft kube manifest --image {WEFT} --secret weft | kubectl apply -f -"
     ))?;
     show("kubectl wait --for condition=Ready nodes --all --timeout 100s")?;
+
     say("A web server on one node gets a Service, and a pod on another node calls it.");
     for (pod, node, command) in [
         ("web", "n1", "httpd -f -h /"),
@@ -60,6 +65,7 @@ pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
     show("kubectl wait --for condition=Ready pods --all --timeout 100s")?;
     show("kubectl exec client -- wget -qO- http://10.96.0.80/etc/hostname")?;
     confirm("The client reached the server through its Service.");
+
     say("Weft found the other nodes by itself, and verifies that traffic to them is encrypted.");
     show("kubectl -n kube-system exec daemonset/weave-net -- weft status connections --wide")?;
     show("kubectl -n kube-system exec daemonset/weave-net -- weft verify-encryption")

@@ -33,10 +33,12 @@ impl Shell {
             fs::set_permissions(bin.join("on"), fs::Permissions::from_mode(0o755))
         };
         made().map_err(|error| format!("{}: {error}", bin.display()))?;
+
         let exports = [
             format!("export PATH={}:\"$PATH\"", quote(&bin.to_string_lossy())),
             format!("export WEAVE_PASSWORD={PASSWORD}"),
         ];
+
         say(
             "Every command below is run as shown. With `--keep`, you can paste it into a root \
              shell afterwards. `on PLACE COMMAND` runs a command on a host or in a container. \

@@ -39,19 +39,24 @@ pub(super) fn tell(wish: &Wish, weft: &Path) -> Outcome<()> {
     let shell = Shell::open(&testbed)?;
     let [a, b, c] = lay_cables(&testbed, &shell)?;
     let record = Record::start(&testbed, b)?;
+
     launch(&shell)?;
     let containers = attach(&testbed, &shell)?;
     tell_status(&shell)?;
     move_data((containers[0], containers[2]), &shell)?;
     record.tell()?;
+
     say(
         "Weft can verify this itself: it sends marked frames and checks that they leave the host encrypted.",
     );
     shell.show_when("on b weft verify-encryption", |_| true)?;
+
     find_by_name(&testbed, &shell)?;
     docker::show([a, c], &shell)?;
+
     cut(&shell)?;
     heal(&shell)?;
+
     if wish.keep {
         leave(wish, &testbed, &shell)?;
     }
@@ -66,12 +71,13 @@ fn keep<T>(value: T) -> &'static T {
 /// Makes the testbed fit for the commands that were shown, and says how to go on.
 fn leave(wish: &Wish, testbed: &Testbed, shell: &Shell) -> Outcome<()> {
     let [.., (host, cache, address)] = CONTAINERS;
-    // The address of the dead is kept for half a minute.
+    // The address of a dead container stays reserved for half a minute.
     let name = keep(testbed.namespace(cache)?).name();
     shell.until(
         &format!("on {host} weft attach {address} --netns {name}"),
         |_| true,
     )?;
+
     fs::write(testbed.directory().join(KEPT), "").map_err(|error| format!("{KEPT}: {error}"))?;
     say(
         "Everything is left running, and the container cache has been recreated. Paste the two \
@@ -79,6 +85,7 @@ fn leave(wish: &Wish, testbed: &Testbed, shell: &Shell) -> Outcome<()> {
          To launch the daemons yourself, stop them first:",
     );
     show_command("for host in a b c; do on $host weft stop; done");
+
     say("To see the status page of host a, run this and open http://127.0.0.1:16782/ui:");
     show_command("ncat -lk 127.0.0.1 16782 -c 'on a ncat 127.0.0.1 6782'");
     say("To remove it all:");
@@ -166,12 +173,15 @@ fn has_both_connections(table: &str) -> bool {
 fn move_data((web, db): (&Namespace, &Namespace), shell: &Shell) -> Outcome<()> {
     say("Container web on a pings container db on c. The frames pass through b.");
     ping(shell, "web", "10.32.0.3")?;
+
     say(&format!(
         "web sends db {MEGABYTES} megabytes by TCP; both ends count the bytes and compute a checksum."
     ));
+
     let receiver = start(&mut generator::command(db, &["receive", "10.32.0.3"]))?;
     let (watch, sent) = try_for("the transfer", LIMIT, || {
-        let (watch, megabytes) = (Stopwatch::start(), MEGABYTES.to_string());
+        let watch = Stopwatch::start();
+        let megabytes = MEGABYTES.to_string();
         Ok((
             watch,
             output(&mut generator::command(
@@ -180,11 +190,13 @@ fn move_data((web, db): (&Namespace, &Namespace), shell: &Shell) -> Outcome<()> 
             ))?,
         ))
     })?;
+
     let received = finish(receiver, "the receiving end")?;
     let megabits = f64::from(8 * MEGABYTES) / watch.elapsed().as_secs_f64();
     if sent != received {
         return Err(format!("sent {sent}, but received {received}"));
     }
+
     confirm(&format!("Both report: {sent}"));
     confirm(&format!(
         "That was {megabits:.0} Mbit/s, encrypted and decrypted twice by an unoptimised binary \
@@ -276,7 +288,7 @@ impl Record {
         let mut command = host.namespace.command("tcpdump");
         command.args(["-i", "any", "--immediate-mode", "-U", "-s", "0"]);
         command.args(["-B", "65536", "-Z", "root", "-w"]).arg(&file);
-        // What a kernel's WireGuard is handed is on no cable.
+        // Packets that are handed to the kernel's WireGuard are not on the wire.
         let mut tcpdump = start(command.arg("portrange 6783-6785 and not net 169.254.0.0/16"))?;
         let words = tcpdump.stderr.take().expect("started with a pipe");
         let listens = BufReader::new(words)
@@ -297,9 +309,11 @@ impl Record {
                 .then_some(())
                 .ok_or_else(|| format!("{bytes} bytes"))
         })?;
+
         lab::program::signal(&[self.tcpdump.id()], "TERM");
-        // It ends by the signal; its verdict on itself is of no interest.
+        // The signal ends tcpdump, so its exit status does not matter.
         let _ = self.tcpdump.wait();
+
         let bytes = fs::read(&self.file).map_err(|e| format!("{}: {e}", self.file.display()))?;
         if String::from_utf8_lossy(&bytes).contains(&*String::from_utf8_lossy(generator::TEXT)) {
             return Err("container traffic was captured in plaintext".to_owned());

@@ -75,7 +75,8 @@ fn allows_colour(no_color: Option<&OsStr>, term: Option<&OsStr>) -> bool {
 fn wrap(text: &str, margin: &str, hanging: &str) -> Vec<String> {
     let mut lines = Vec::new();
     for line in text.lines() {
-        let (mut rest, mut before) = (line.trim_end(), margin.to_owned());
+        let mut rest = line.trim_end();
+        let mut before = margin.to_owned();
         while !rest.is_empty() {
             let end = match rest.char_indices().nth(COLUMNS - before.len()) {
                 None => rest.len(),
@@ -91,13 +92,15 @@ fn wrap(text: &str, margin: &str, hanging: &str) -> Vec<String> {
 
 /// Breaks a command where a backslash does not change its meaning: at spaces outside of single quotes.
 fn fold_command(command: &str) -> Vec<String> {
-    let (mut is_quoted, mut is_escaped) = (false, false);
+    let mut is_quoted = false;
+    let mut is_escaped = false;
     let words = command.split(|c| {
         let is_between = c == ' ' && !is_quoted && !is_escaped;
         is_quoted ^= c == '\'' && !is_escaped;
         is_escaped = c == '\\' && !is_quoted && !is_escaped;
         is_between
     });
+
     let mut lines: Vec<String> = Vec::new();
     for word in words {
         match lines.last_mut() {

@@ -114,6 +114,7 @@ impl Guest {
             // The core of many cloud servers. `max` has pointer authentication, which is very slow to emulate.
             Architecture::Arm64 => ("virt", "neoverse-n1", "ttyAMA0"),
         };
+
         let memory = self.directory.join(MEMORY);
         let mut command = limited(
             &format!("qemu-system-{}", self.architecture.machine()),
@@ -135,7 +136,7 @@ impl Guest {
             .arg("-initrd")
             .arg(&memory)
             .arg("-append")
-            // What the kernel does not know is the environment of its first process.
+            // The kernel passes unknown parameters to its first process as environment variables.
             .arg(format!(
                 "console={console} quiet loglevel=1 panic=-1 rdinit=/init ASLEEP={asleep}"
             ));
@@ -154,6 +155,7 @@ fn pack_programs(root: &Path, archive: &Path, load: &Load<'_>) -> Outcome<()> {
         explain(&to, fs::create_dir_all(to.parent().unwrap_or(root)))?;
         explain(from, fs::copy(from, &to).map(drop))
     };
+
     let own = PROGRAMS.iter().map(|(program, place)| {
         let path = find(program).ok_or_else(|| format!("please install {program}"))?;
         Ok::<_, String>((path, (*place).to_owned()))
@@ -165,6 +167,7 @@ fn pack_programs(root: &Path, archive: &Path, load: &Load<'_>) -> Outcome<()> {
             add(&library, &library.to_string_lossy())?;
         }
     }
+
     pack_with_script(root, archive, load.script)?;
     explain(root, fs::remove_dir_all(root))
 }
@@ -191,7 +194,7 @@ fn pack(root: &Path, archive: &Path) -> Outcome<()> {
 
 impl Drop for Guest {
     fn drop(&mut self) {
-        // It is large, and made anew each time.
+        // The memory file is large, and every run creates a new one.
         let _ = fs::remove_file(self.directory.join(MEMORY));
     }
 }

@@ -67,14 +67,16 @@ pub(crate) fn install_in_fresh_root(package: &Path, beside: &Path) -> Outcome<()
     fill.args(["--variant=minbase", "--include=nftables,iproute2", OLDEST])
         .arg(&root.0)
         .arg(MIRROR);
-    // What it mounts ends with it.
+    // In its own mount namespace, the mounts of debootstrap disappear when it exits.
     output(&mut in_front_of("unshare", &["--mount"], &fill))?;
+
     root.copy(package, "tmp/weft.deb")?;
     let mut trial = command("unshare");
     trial
         .args(["--mount", "--net", "--pid", "--kill-child", "chroot"])
         .arg(&root.0);
     let said = output(trial.args(["sh", "-ec", TRIAL]))?;
+
     let library = said.lines().next_back().unwrap_or_default();
     println!(
         "ok installed, run, upgraded and purged without a trace in Debian {OLDEST}, {library}"
@@ -91,10 +93,12 @@ pub(super) fn build_again(files: &[PathBuf], weft: Option<&Path>) -> Outcome<()>
             .args(["clone", "--quiet"])
             .args([&workspace_root(), &elsewhere.0]),
     )?;
+
     println!(
         "building the last commit once more, in {}",
         elsewhere.0.display()
     );
+
     let mut build = cargo(&["xtask", "package"]);
     if let Some(weft) = weft {
         build.arg("--weft").arg(about(weft, weft.canonicalize())?);
@@ -104,6 +108,7 @@ pub(super) fn build_again(files: &[PathBuf], weft: Option<&Path>) -> Outcome<()>
             .current_dir(&elsewhere.0)
             .env_remove("CARGO_TARGET_DIR"),
     )?;
+
     for file in files {
         let again = elsewhere
             .0

@@ -20,12 +20,14 @@ const FILES: [(&str, &str); 5] = [
 
 /// Writes it into a directory, and returns its path.
 pub(crate) fn build(system: &Tree, origin: &Origin, into: &Path) -> Outcome<PathBuf> {
-    let (tree, root) = (system.branch("deb")?, workspace_root());
+    let tree = system.branch("deb")?;
+    let root = workspace_root();
     let read = |path: PathBuf| about(&path, fs::read_to_string(&path));
     for (source, name) in FILES {
         tree.copy(&root.join("packaging/debian").join(source), name)?;
     }
-    let (maintainer, architecture) = (&origin.maintainer, origin.architecture.name());
+    let maintainer = &origin.maintainer;
+    let architecture = origin.architecture.name();
     let version = package_version();
     let entry = format!(
         "weft ({version}) unstable; urgency=medium\n\n  * See NEWS.gz.\n\n -- {maintainer}  {}\n",
@@ -54,7 +56,7 @@ pub(crate) fn build(system: &Tree, origin: &Origin, into: &Path) -> Outcome<Path
 
     let file = into.join(format!("weft_{VERSION}_{architecture}.deb"));
     let mut pack = command("dpkg-deb");
-    // Debian 11 knows no zstd, which is the choice of Ubuntu.
+    // Debian 11 does not support zstd, which is Ubuntu's default.
     pack.args(["--root-owner-group", "-Zxz", "-z3", "--build"])
         .args([&tree.0, &file]);
     output(pack.env("SOURCE_DATE_EPOCH", &origin.seconds)).map(|_| file)

@@ -62,7 +62,8 @@ impl<'a> Image<'a> {
 
         let layer = parts.place("layer.tar")?;
         root.pack(origin, &layer)?;
-        let (created, digest) = (origin.date("+%FT%TZ")?, sha256(&layer)?);
+        let created = origin.date("+%FT%TZ")?;
+        let digest = sha256(&layer)?;
         let config = format!(
             r#"{{"created":"{created}","os":"linux","architecture":"{architecture}",
             "config":{{"Entrypoint":["weft"],"Cmd":["help"],"Env":["PATH=/usr/bin:/usr/sbin:/bin:/sbin"],
@@ -112,6 +113,7 @@ fn add_package(root: &Tree, name: &str, package: &Path) -> Outcome<()> {
     } else {
         apt::unpack(package, &root.0)?;
     }
+
     let control = output(command("dpkg-deb").arg("--field").arg(package))?;
     root.write(&format!("var/lib/dpkg/status.d/{name}"), control)
         .map(drop)

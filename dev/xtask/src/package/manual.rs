@@ -17,7 +17,9 @@ const DIRECTORY: &str = "usr/share/doc/weft";
 /// Copies the manual into a package. Fails on a link to a missing file, or out of the repository.
 pub(super) fn install(tree: &Tree) -> Outcome<()> {
     let root = about(&workspace_root(), workspace_root().canonicalize())?;
-    let (mut pending, mut copied) = (vec![root.join("README.md")], BTreeSet::<PathBuf>::new());
+    let mut pending = vec![root.join("README.md")];
+    let mut copied = BTreeSet::<PathBuf>::new();
+
     while let Some(linked) = pending.pop() {
         let file = about(&linked, linked.canonicalize())?;
         if !copied.insert(file.clone()) {

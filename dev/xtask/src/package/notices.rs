@@ -26,14 +26,15 @@ fn linked(architecture: Architecture) -> Outcome<BTreeSet<String>> {
     ]);
     let listed = output(&mut tree)?;
     let lines = listed.lines().map(|line| line.trim_end_matches(" (*)"));
-    // Ours have a path.
+    // The crates of this workspace are listed with a path.
     let foreign = lines.filter(|line| !line.is_empty() && !line.contains(" (/"));
     Ok(foreign.map(str::to_owned).collect())
 }
 
 /// Returns the part of `Cargo.lock` that is about `weft` and the foreign crates in it, without those of tests and build scripts.
 pub(crate) fn lock_file(architecture: Architecture) -> Outcome<String> {
-    let (linked, file) = (linked(architecture)?, workspace_root().join("Cargo.lock"));
+    let linked = linked(architecture)?;
+    let file = workspace_root().join("Cargo.lock");
     let crates = linked
         .iter()
         .filter_map(|line| line.split_once(": ")?.0.split_once(" v"));
@@ -64,6 +65,7 @@ pub(super) fn of_crates(architecture: Architecture) -> Outcome<String> {
         .split("\"manifest_path\":\"")
         .filter_map(|rest| rest.split('"').next());
     let directories = Vec::from_iter(manifests.filter_map(|path| Path::new(path).parent()));
+
     let mut texts: BTreeMap<String, BTreeSet<&str>> = BTreeMap::new();
     for (name, _) in foreign.iter().filter_map(|line| line.split_once(": ")) {
         let directory = directories
@@ -83,6 +85,7 @@ pub(super) fn of_crates(architecture: Architecture) -> Outcome<String> {
             texts.entry(text).or_default().insert(name);
         }
     }
+
     let texts = texts
         .into_iter()
         .map(|(text, crates)| format!("\n\n==== {}\n\n{text}", Vec::from_iter(crates).join(", ")));

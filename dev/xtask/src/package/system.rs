@@ -52,9 +52,11 @@ const GENERATED: [([&str; 2], &str); 4] = [
 
 /// Returns them together with the core files.
 pub(crate) fn files(core: &Tree, origin: &Origin) -> Outcome<Tree> {
-    let (tree, root) = (core.branch("system")?, workspace_root());
+    let tree = core.branch("system")?;
+    let root = workspace_root();
     let program = tree.0.join("usr/bin/weft");
     let weft = |words: &[&str]| output(origin.architecture.command(&program).args(words));
+
     for (source, name) in FILES {
         tree.copy(&root.join("packaging").join(source), name)?;
     }
@@ -78,6 +80,7 @@ pub(crate) fn files(core: &Tree, origin: &Origin) -> Outcome<Tree> {
             &weft(&["man", &verb])?,
         )?;
     }
+
     manual::install(&tree)?;
     let changelog = root.join("CHANGELOG.md");
     let changelog = about(&changelog, fs::read_to_string(&changelog))?;

@@ -61,7 +61,7 @@ impl Origin {
 
 impl Tree {
     pub(crate) fn new(directory: PathBuf) -> Outcome<Self> {
-        // Left by a run that was killed.
+        // A run that was killed may have left the directory behind.
         let _ = fs::remove_dir_all(&directory);
         about(&directory, fs::create_dir_all(&directory))?;
         Ok(Self(directory))
@@ -82,9 +82,10 @@ impl Tree {
     }
 
     pub(crate) fn write(&self, name: &str, bytes: impl AsRef<[u8]>) -> Outcome<PathBuf> {
-        let (path, bytes) = (self.place(name)?, bytes.as_ref());
+        let path = self.place(name)?;
+        let bytes = bytes.as_ref();
         let is_program = bytes.starts_with(b"#!") || bytes.starts_with(b"\x7fELF");
-        // It may be a link, even to a file of this machine.
+        // An existing file may be a link, even to a file of this machine.
         let _ = fs::remove_file(&path);
         about(&path, fs::write(&path, bytes))?;
         about(
@@ -156,7 +157,7 @@ impl Tree {
 
 impl Drop for Tree {
     fn drop(&mut self) {
-        // If not, the next run does.
+        // If this fails, the next run removes the directory.
         let _ = fs::remove_dir_all(&self.0);
     }
 }

@@ -31,7 +31,8 @@ pub(super) fn install(files: &Path, weft: &Path, helm: &Path) -> Outcome<()> {
 }
 
 fn on_testbed(testbed: &Testbed, bundles: &[PathBuf], files: &Path, helm: &Path) -> Outcome<()> {
-    let (switch, control) = (testbed.switch("sw")?, testbed.host("control", 0)?);
+    let switch = testbed.switch("sw")?;
+    let control = testbed.host("control", 0)?;
     let [a, b, c] = [
         testbed.host("n1", 1)?,
         testbed.host("n2", 2)?,
@@ -44,7 +45,8 @@ fn on_testbed(testbed: &Testbed, bundles: &[PathBuf], files: &Path, helm: &Path)
     control.link(&[helm.to_owned()])?;
 
     // A plugin that needs no daemon shows how long Kubernetes itself takes.
-    let (file, watch) = ("/etc/cni/net.d/10-reference.conflist", Stopwatch::start());
+    let file = "/etc/cni/net.d/10-reference.conflist";
+    let watch = Stopwatch::start();
     cluster
         .nodes
         .iter()
@@ -73,11 +75,12 @@ fn on_testbed(testbed: &Testbed, bundles: &[PathBuf], files: &Path, helm: &Path)
     )
 }
 
-fn install_by(control: &Node, files: &Path, what: &str, line: &str) -> Outcome<()> {
+fn install_by(control: &Node, files: &Path, method: &str, line: &str) -> Outcome<()> {
     control.try_run(NOT_READY)?;
     let watch = Stopwatch::start();
     control.try_run(&format!("cd {files:?}; {line}; {ROLLED_OUT}; {READY}"))?;
     let took = watch.to_string();
+
     control.try_run(&format!(
         r#"for node in n1 n2; do
             kubectl run $node --image {BUSYBOX} --image-pull-policy Never --overrides '{{"spec":{{"nodeName":"'$node'"}}}}'
@@ -88,8 +91,9 @@ fn install_by(control: &Node, files: &Path, what: &str, line: &str) -> Outcome<(
         kubectl -n kube-system exec daemonset/weave-net -- weft doctor
         kubectl delete pods --all --grace-period 1"#
     ))?;
+
     println!(
-        "ok with {what}, three nodes are ready after {took}; their pods reach each other, encrypted"
+        "ok with {method}, three nodes are ready after {took}; their pods reach each other, encrypted"
     );
     Ok(())
 }

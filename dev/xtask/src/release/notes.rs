@@ -20,10 +20,11 @@ pub(super) fn of_this_version(tag: Option<&str>) -> Outcome<String> {
 fn section(changelog: &str, version: &str, tag: Option<&str>) -> Outcome<String> {
     let mut sections = changelog
         .split("\n## ")
-        .filter_map(|it| it.split_once('\n'));
+        .filter_map(|section| section.split_once('\n'));
     let (heading, text) = sections
         .find(|(heading, _)| heading.split(' ').next() == Some(version))
         .ok_or_else(|| format!("CHANGELOG.md has no section `## {version}`"))?;
+
     if let Some(tag) = tag.filter(|tag| tag.strip_prefix('v') != Some(version)) {
         return Err(format!(
             "the tag is {tag}, but Cargo.toml has version {version}; tag it v{version}"
@@ -44,6 +45,7 @@ fn section(changelog: &str, version: &str, tag: Option<&str>) -> Outcome<String>
             "the link to {link} in CHANGELOG.md would not work on a release page; name the file without a link"
         ));
     }
+
     Ok(unwrap_items(text.trim()) + "\n")
 }
 

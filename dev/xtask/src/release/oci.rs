@@ -17,6 +17,7 @@ const MEDIA: &str = "application/vnd.oci.image";
 pub(super) fn save(images: &[Image<'_>], repository: &str, into: &Path) -> Outcome<PathBuf> {
     let first = images.first().ok_or("there is no image")?;
     let layout = Tree::new(first.parts.0.with_file_name("oci"))?;
+
     let mut manifests = Vec::new();
     for image in images {
         let parts = image.parts.branch("blobs")?;
@@ -36,13 +37,17 @@ pub(super) fn save(images: &[Image<'_>], repository: &str, into: &Path) -> Outco
             r#"{{{manifest},"platform":{{"os":"linux","architecture":"{architecture}"}}}}"#
         ));
     }
+
     let all = layout.write("all", index(&manifests.join(",")))?;
-    let (all, name) = (add(&layout, &all, "index.v1+json")?, qualified(repository));
+    let all = add(&layout, &all, "index.v1+json")?;
+    let name = qualified(repository);
     let named = format!(
         r#"{{{all},"annotations":{{"io.containerd.image.name":"{name}:{VERSION}","org.opencontainers.image.ref.name":"{VERSION}"}}}}"#
     );
+
     layout.write("index.json", index(&named))?;
     layout.write("oci-layout", r#"{"imageLayoutVersion":"1.0.0"}"#)?;
+
     let file = into.join(FILE);
     layout.pack(first.origin, &file).map(|()| file)
 }
@@ -55,7 +60,8 @@ fn index(manifests: &str) -> String {
 
 /// Moves a file into the layout, and returns the members of its descriptor.
 fn add(layout: &Tree, file: &Path, kind: &str) -> Outcome<String> {
-    let (digest, size) = (sha256(file)?, about(file, fs::metadata(file))?.len());
+    let digest = sha256(file)?;
+    let size = about(file, fs::metadata(file))?.len();
     about(
         file,
         fs::rename(file, layout.place(&format!("blobs/sha256/{digest}"))?),

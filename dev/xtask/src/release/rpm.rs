@@ -10,10 +10,9 @@ use crate::package::tree::{Origin, Tree, VERSION, package_version};
 
 /// Writes it into a directory, and returns its path.
 pub(super) fn build(system: &Tree, origin: &Origin, into: &Path) -> Outcome<PathBuf> {
-    let (tree, work) = (
-        system.branch("rpm")?,
-        Tree::new(system.0.with_file_name("rpmbuild"))?,
-    );
+    let tree = system.branch("rpm")?;
+    let work = Tree::new(system.0.with_file_name("rpmbuild"))?;
+
     // These distributions keep licences and zsh's completions elsewhere, and have no ufw.
     tree.shell("rm -r etc; mv usr/share/zsh/vendor-completions usr/share/zsh/site-functions")?;
     tree.copy(
@@ -23,6 +22,7 @@ pub(super) fn build(system: &Tree, origin: &Origin, into: &Path) -> Outcome<Path
     // An installation may leave out the documentation, but not these.
     tree.shell("cp usr/share/doc/weft/copyright usr/share/doc/weft/third-party.gz usr/share/licenses/weft/")?;
     tree.settle(origin)?;
+
     let machine = origin.architecture.machine();
     let name = format!("weft-{VERSION}-1.{machine}.rpm");
     let mut build = command("rpmbuild");
@@ -41,6 +41,7 @@ pub(super) fn build(system: &Tree, origin: &Origin, into: &Path) -> Outcome<Path
             &format!("{macro_name} {}", value.replace('%', "%%")),
         ]);
     }
+
     build.args(["-bb", "--target", &format!("{machine}-linux")]);
     build.arg(workspace_root().join("packaging/rpm/weft.spec"));
     output(build.env("SOURCE_DATE_EPOCH", &origin.seconds)).map(|_| into.join(name))

@@ -83,7 +83,7 @@ fn run_job(kernel: Kernel, machine: &mut Option<Vm>, job: &Job) -> Outcome<Answe
 
 fn boot(kernel: Kernel) -> Outcome<Vm> {
     let mut vm = Vm::boot(kernel, System::Bare)?;
-    // The kernel never loads it by itself, and the tests of firewalls are skipped without it.
+    // The kernel never loads this module by itself, and the firewall tests are skipped without it.
     vm.run(command("modprobe").arg("br_netfilter"))?;
     Ok(vm)
 }

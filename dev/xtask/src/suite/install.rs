@@ -35,13 +35,13 @@ pub(super) fn ensure(needs: &BTreeSet<Need>) {
     }
 
     for bundle in needs.iter().copied().flat_map(bundles) {
-        let why = match bundle.ensure() {
+        let reason = match bundle.ensure() {
             Ok(Some(_)) => continue,
             Ok(None) => "this system lacks its source of packages".to_owned(),
             Err(error) => error,
         };
         println!(
-            "MISSING {}: {why}; tests that need it are skipped",
+            "MISSING {}: {reason}; tests that need it are skipped",
             bundle.wanted()
         );
     }
@@ -164,7 +164,7 @@ fn unpack(programs: &[&str], package: &str, scratch: &Path) -> Outcome<()> {
     };
     let download = || apt(&["download", package]);
     download().or_else(|_| {
-        // The lists may be missing or old. One source that fails does not spoil the others.
+        // The package lists may be missing or old. A failing source does not affect the others.
         let _ = apt(&["update"]);
         download()
     })?;

@@ -323,7 +323,8 @@ impl RunningJob {
 
     fn finish(&self, status: Option<ExitStatus>, report: &mut Report) {
         let read = |extension| text(&fs::read(self.job.log(extension)).unwrap_or_default());
-        let (out, err) = (read("out"), read("err"));
+        let out = read("out");
+        let err = read("err");
         let has_succeeded = status.is_some_and(|status| status.success());
         let cpu = self.meter.as_ref().and_then(CpuMeter::read);
         let cost = (self.watch.elapsed(), cpu);
@@ -338,7 +339,7 @@ fn judge(names: &[&str], has_succeeded: bool, out: &str, err: &str) -> Vec<Verdi
         let reasons = err
             .lines()
             .filter_map(|line| line.strip_prefix(require::SKIPPED));
-        // A reason that is not allowed counts before one that is.
+        // A reason that is not allowed takes precedence over one that is.
         let verdict = match reasons.min_by_key(|reason| require::is_allowed(reason)) {
             Some(reason) if require::is_allowed(reason) => Verdict::Skipped(reason.to_owned()),
             Some(_) => Verdict::Failed,

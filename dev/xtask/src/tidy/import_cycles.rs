@@ -55,7 +55,8 @@ impl Circle {
         let uses = self.uses.iter();
         let uses =
             uses.map(|(path, line, used)| format!("\n    {}:{line} uses {used}", path.display()));
-        let (title, members) = (&self.title, self.members.join(", "));
+        let title = &self.title;
+        let members = self.members.join(", ");
         let rule = format!("{title}: {members}{}", uses.collect::<String>());
         let (path, line, _) = self.uses.first().expect("a circle has uses");
         Finding::new(path, *line, rule)

@@ -17,7 +17,8 @@ pub(super) fn check(
     read: &dyn Fn(&Path) -> Option<String>,
 ) -> Vec<Finding> {
     let is_markdown = path.extension().is_some_and(|extension| extension == "md");
-    let (mut findings, mut is_fenced) = (Vec::new(), false);
+    let mut findings = Vec::new();
+    let mut is_fenced = false;
     for (index, line) in text.lines().enumerate() {
         is_fenced ^= line.trim_start().starts_with("```");
         let mut broken = broken_citations(line, read);

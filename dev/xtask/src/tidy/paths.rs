@@ -87,7 +87,7 @@ impl Reader<'_> {
                     self.braces.pop();
                     self.at += 1;
                 }
-                // `use<'a>` in the bounds of a type is no import.
+                // `use<'a>` in the bounds of a type is not an import.
                 "use" if self.text(1) != Some("<") => {
                     self.at += 1;
                     self.read_tree(&mut Vec::new());

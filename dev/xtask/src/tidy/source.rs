@@ -116,7 +116,8 @@ fn mark_test_lines(code: &str) -> Vec<bool> {
                 },
                 |(_, close)| close,
             );
-            let (first, last) = (line_of(bytes, at), line_of(bytes, end));
+            let first = line_of(bytes, at);
+            let last = line_of(bytes, end);
             marks
                 .iter_mut()
                 .take(last)

@@ -48,7 +48,7 @@ pub(crate) fn table(host: &Host, name: &str) -> MapData {
         let id = text.lines().find_map(|line| line.strip_prefix("map_id:"))?;
         id.trim().parse().ok()
     };
-    let is_it = |id: &u32| MapInfo::from_id(*id).is_ok_and(|it| it.name_as_str() == Some(name));
+    let is_it = |id: &u32| MapInfo::from_id(*id).is_ok_and(|map| map.name_as_str() == Some(name));
     let id = files.flatten().filter_map(id).find(is_it);
     MapData::from_id(id.expect("there is this table")).expect("root may have it")
 }

@@ -117,7 +117,7 @@ fn assert_only_these_remain(
     let expected = BTreeSet::from_iter(
         living
             .iter()
-            .map(|(it, _)| format!("{}@cni/weave/eth0", it.attachment.container)),
+            .map(|(sandbox, _)| format!("{}@cni/weave/eth0", sandbox.attachment.container)),
     );
     let settled = try_for("only the living remain", lab::polling::LONG, || {
         let (owners, names) = (

@@ -198,7 +198,7 @@ fn exchange_datagrams(outside: &Host, sandbox: &Sandbox, other: &Sandbox) {
                 b"query",
                 client
                     .local_addr()
-                    .map(|it| ("192.168.78.2", it.port()))
+                    .map(|local| ("192.168.78.2", local.port()))
                     .expect("a datagram passes"),
             )
             .expect("a datagram passes");

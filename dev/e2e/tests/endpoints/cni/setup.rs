@@ -65,7 +65,7 @@ fn setup_replaces_weave_nets_files_by_renaming_and_keeps_the_configuration() {
             .contains(r#""hairpinMode": false"#)
     );
     assert_eq!(
-        [&bin, &conf].map(|it| fs::read_dir(it).unwrap().count()),
+        [&bin, &conf].map(|directory| fs::read_dir(directory).unwrap().count()),
         [3, 2]
     );
     for name in ["weave-net", "weave-ipam", "weft-cni"] {

@@ -10,7 +10,7 @@ fn only_add_waits_and_only_for_a_daemon_that_was_not_stopped_on_purpose() {
     let Some(site) = Site::new(&[]) else { return };
     let (config, [old, new]) = (
         config(&json!({})),
-        ["old", "new"].map(|it| site.sandbox(it)),
+        ["old", "new"].map(|name| site.sandbox(name)),
     );
     site.call("ADD", &old, &config);
     let fails_at_once = || {

@@ -33,7 +33,7 @@ fn set_up_nodes(site: &Site) {
             {masquerade} -s {RANGE} ! -d 224.0.0.0/4 -j MASQUERADE --random-fully
             {masquerade} ! -s {RANGE} -d {RANGE} -j MASQUERADE --random-fully"
         ));
-        for (other, host) in site.nodes.iter().enumerate().filter(|it| it.0 != own) {
+        for (other, host) in site.nodes.iter().enumerate().filter(|node| node.0 != own) {
             node.run(&format!(
                 "ip neighbour add 10.244.{other}.0 lladdr 02:00:00:00:f1:0{other} dev flannel.1
                 bridge fdb add 02:00:00:00:f1:0{other} dev flannel.1 dst {}
@@ -215,7 +215,7 @@ pub(super) fn move_to_weft(site: &Site) {
         assert!(
             !["flannel", "FLANNEL", "cni0", "10.244."]
                 .iter()
-                .any(|it| left.contains(it)),
+                .any(|remnant| left.contains(remnant)),
             "{left}"
         );
         node.run("echo 0 >/proc/sys/net/bridge/bridge-nf-call-iptables");

@@ -59,8 +59,9 @@ pub(super) fn observe_audit_and_enforce(site: &Site) {
     // On a pod the annotation has no effect.
     site.run("kubectl annotate pods --all weft.audit=true; kubectl annotate networkpolicy --all weft.audit-");
     wait_until("the enforcement", || {
-        site.nodes.iter().all(|it| {
-            !it.weft(&["status", "policy", "--wide"])
+        site.nodes.iter().all(|node| {
+            !node
+                .weft(&["status", "policy", "--wide"])
                 .ok()
                 .contains("audited")
         })

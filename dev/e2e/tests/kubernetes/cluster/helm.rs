@@ -98,7 +98,8 @@ fn the_chart_is_installed_upgraded_rolled_back_and_uninstalled() {
         }
     }
     let page = std::fs::read_to_string(format!("{CHART}/../../../docs/helm.md"));
-    let mut guide = Guide::new(&page.expect("the guide exists")).only(|it| SECTIONS.contains(&it));
+    let mut guide =
+        Guide::new(&page.expect("the guide exists")).only(|heading| SECTIONS.contains(&heading));
 
     control.run("kubectl create namespace net");
     follow(&cluster, &mut guide, "Install", "1.0.0");

@@ -18,7 +18,7 @@ fn start(stack: Stack, heading: &str) -> Option<Rc<Site>> {
     }
     let chart = crate::kubernetes::chart::CHART;
     let guide = Guide::new(include_str!("../../../../../docs/ipv6.md"));
-    let commands = guide.only(|it| it == heading).take(heading);
+    let commands = guide.only(|title| title == heading).take(heading);
     site.run(&format!(
         "helm package {chart} --version 1.0.0 --app-version 1.0.0; CHART=weft-1.0.0.tgz PREFIX={IPV6_PREFIX}\n{commands}\n{ROLLOUT}"
     ));
@@ -35,7 +35,7 @@ fn addresses(site: &Site) -> Vec<String> {
     ]);
     let found = found
         .split_whitespace()
-        .filter_map(|it| Some(it.split_once('/')?.0.to_owned()));
+        .filter_map(|cidr| Some(cidr.split_once('/')?.0.to_owned()));
     let found = Vec::from_iter(found);
     assert_eq!(found.join(" "), listed);
     found

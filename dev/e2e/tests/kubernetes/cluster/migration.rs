@@ -85,10 +85,10 @@ impl Site {
         self.run(&format!("chmod +x {root:?}/launch.sh"));
         let archive = image::pack(WEAVE, &root, r#""Cmd":["sh"]"#);
         archive
-            .and_then(|it| self.cluster.import(&it))
+            .and_then(|archive| self.cluster.import(&archive))
             .expect("the nodes get it");
         let entries = [1, 2, 3].map(
-            |it| json!({"PeerName": format!("02:00:00:00:00:0{it}"), "NodeName": format!("n{it}")}),
+            |number| json!({"PeerName": format!("02:00:00:00:00:0{number}"), "NodeName": format!("n{number}")}),
         );
         let annotations =
             json!({"kube-peers.weave.works/peers": json!({"Peers": entries}).to_string()});

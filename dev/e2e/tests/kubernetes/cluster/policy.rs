@@ -37,7 +37,7 @@ pub(super) fn policy(namespace: &str, name: &str, spec: Value) -> Value {
 
 fn commands(heading: &str) -> String {
     let guide = Guide::new(include_str!("../../../../../docs/network-policy.md"));
-    guide.only(|it| it == heading).take(heading)
+    guide.only(|title| title == heading).take(heading)
 }
 
 impl Site {
@@ -120,7 +120,7 @@ impl Shop {
         let site = &self.site;
         site.follow_policy_guide("Isolate a pod");
         wait_until("the policy to arrive", || site.isolated() == ["default/db"]);
-        site.nodes[0].wait_status("policy", |it| it.contains("Status: enforcing\n"));
+        site.nodes[0].wait_status("policy", |status| status.contains("Status: enforcing\n"));
     }
 
     /// Checks that the policy of the guide holds, after enough traffic to earn a shortcut past the bridge.
@@ -389,8 +389,8 @@ pub(super) fn no_encrypted_tunnel_skips_the_policy(site: &Rc<Site>) {
     shop.isolate_db();
     for kind in ["wireguard", "sleeve"] {
         shop.site.set_flags(&format!("--encrypted-path={kind}"));
-        shop.site.nodes[0].wait_status("connections", |it| {
-            it.matches(&format!("  {kind} ")).count() == 2
+        shop.site.nodes[0].wait_status("connections", |status| {
+            status.matches(&format!("  {kind} ")).count() == 2
         });
         shop.check();
     }

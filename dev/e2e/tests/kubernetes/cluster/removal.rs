@@ -134,7 +134,7 @@ pub(super) fn remove_by_the_guide(site: &Site) {
     assert!(
         !["weft", "weave", "network-unavailable"]
             .iter()
-            .any(|it| left.contains(it)),
+            .any(|remnant| left.contains(remnant)),
         "{left}"
     );
     site.run("kubectl delete pods --all --timeout 100s");

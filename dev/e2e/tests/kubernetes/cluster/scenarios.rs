@@ -17,8 +17,12 @@ pub(super) type Scenario<C> = (&'static str, fn(&C));
 /// Runs the scenarios in order on the cluster that `start` returns, and fails the test with the names of those that fail.
 pub(super) fn run<C>(start: impl Fn() -> Option<C>, scenarios: &[Scenario<C>]) {
     let word = std::env::var(ONLY).unwrap_or_default();
-    let selected = Vec::from_iter(scenarios.iter().filter(|it| it.0.contains(&word)));
-    let names = Vec::from_iter(scenarios.iter().map(|it| it.0));
+    let selected = Vec::from_iter(
+        scenarios
+            .iter()
+            .filter(|scenario| scenario.0.contains(&word)),
+    );
+    let names = Vec::from_iter(scenarios.iter().map(|scenario| scenario.0));
     assert!(!selected.is_empty(), "{ONLY} matches none of {names:#?}");
     let failed = failures(start, &selected);
     assert!(

@@ -163,12 +163,12 @@ impl Workload {
     ) -> Option<(&'a Namespace, String)> {
         let mut hosts = site.nodes.iter().chain([&site.outside]);
         let host = hosts
-            .find(|it| it.name() == name)
-            .map(|it| (&it.namespace, site.cluster.stack.address(it)));
+            .find(|host| host.name() == name)
+            .map(|host| (&host.namespace, site.cluster.stack.address(host)));
         host.or_else(|| {
             self.pods
                 .get(name)
-                .map(|it| (&it.namespace, it.address.clone()))
+                .map(|pod| (&pod.namespace, pod.address.clone()))
         })
     }
 
@@ -176,7 +176,7 @@ impl Workload {
         let (pod, outside) = (&self.pods["a1"].namespace, &site.outside.namespace);
         let address = |name: &str| {
             self.find(site, name)
-                .map_or_else(|| service_address(site, name), |it| it.1)
+                .map_or_else(|| service_address(site, name), |found| found.1)
         };
         let range = site.by_family("10.32.0.0/12", "fd32::a20:0/108");
         outside.ip(&["route", "replace", range, "via", &address("n1")]);
@@ -192,7 +192,7 @@ impl Workload {
             let payload: &[u8] = if client == "a1" { MARKER } else { b"?" };
             for protocol in ["tcp", "udp"]
                 .into_iter()
-                .filter(|it| *it == "tcp" || port != "9090")
+                .filter(|protocol| *protocol == "tcp" || port != "9090")
             {
                 let what = format!("{line}, {protocol}, {mode}");
                 let answer = wait_for(&what, || ask(from, protocol, to, payload));
@@ -211,7 +211,8 @@ impl Workload {
         let mut replicas = BTreeSet::new();
         wait_until("every replica answers", || {
             replicas.extend(
-                ask(pod, "tcp", (&address("10.96.1.8"), 80), b"").map(|it| it[..2].to_owned()),
+                ask(pod, "tcp", (&address("10.96.1.8"), 80), b"")
+                    .map(|reply| reply[..2].to_owned()),
             );
             replicas.len() == PODS.len()
         });

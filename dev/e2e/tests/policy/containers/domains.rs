@@ -144,7 +144,7 @@ fn a_container_that_has_learned_too_much_gets_a_server_failure() {
     let answered = job.within(|| {
         let socket = client_of(&dns);
         (0..5000)
-            .take_while(|it| look_up(&socket, *it, &synthetic(*it)).is_ok())
+            .take_while(|number| look_up(&socket, *number, &synthetic(*number)).is_ok())
             .count()
     });
     assert_eq!(answered, 4096);

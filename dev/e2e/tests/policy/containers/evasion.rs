@@ -57,7 +57,11 @@ fn forge(sender: &Guest, web: &Guest, db: &Guest, server: &Server) -> Vec<u16> {
     }
     wait_ping(sender, &lab::names::server(sender.container.host()));
     wait_ping(web, &db.addresses[0].to_string());
-    server.senders().iter().map(|it| it.port()).collect()
+    server
+        .senders()
+        .iter()
+        .map(|sender| sender.port())
+        .collect()
 }
 
 #[test]
@@ -87,7 +91,7 @@ fn raw_sockets_give_no_other_address() {
         .within(|| FrameSender::open(index, IPV4))
         .expect("a raw socket");
     let [claimed, target]: [Ipv4Addr; 2] =
-        [&db, &web].map(|it| wire::embedded_ipv4(it.addresses[0]));
+        [&db, &web].map(|guest| wire::embedded_ipv4(guest.addresses[0]));
     let request = arp_request(mac_of(&near), claimed, target);
     socket
         .send(&frame(mac_of(&near), MacAddr::BROADCAST, ARP, &request))

@@ -46,7 +46,7 @@ enum Sent {
 
 fn random_rule(chance: &mut Chance, guests: &[Guest]) -> Rule {
     let (guest, name) = (chance.index(GUESTS), NAMES[chance.index(NAMES.len())]);
-    let all = |is_ipv6| (0..GUESTS).map(move |it| (it, is_ipv6));
+    let all = |is_ipv6| (0..GUESTS).map(move |index| (index, is_ipv6));
     let (peer, guests, names) = match chance.below(10) {
         0 => (
             "any".to_owned(),
@@ -89,7 +89,7 @@ fn random_rule(chance: &mut Chance, guests: &[Guest]) -> Rule {
 fn change(chance: &mut Chance, guests: &[Guest], models: &mut [Model]) {
     let (guest, direction) = (chance.index(GUESTS), chance.index(2));
     let rules = Vec::from_iter((0..chance.below(7)).map(|_| random_rule(chance, guests)));
-    let text = Vec::from_iter(rules.iter().map(|it| it.text.as_str())).join(" ");
+    let text = Vec::from_iter(rules.iter().map(|rule| rule.text.as_str())).join(" ");
     let (container, model) = (&guests[guest].container, &mut models[guest]);
     container
         .weft(
@@ -117,7 +117,10 @@ fn expected(probe: Probe, models: &[Model]) -> bool {
         let other = probe.ends[1 - end];
         let allows = |rule: &Rule| {
             (rule.guests.contains(&(other, probe.is_ipv6))
-                || rule.names.iter().any(|it| models[other].names.contains(it)))
+                || rule
+                    .names
+                    .iter()
+                    .any(|name| models[other].names.contains(name)))
                 && rule.ports.is_none_or(|(is_udp, first, last)| {
                     is_udp == probe.is_udp && (first..=last).contains(&probe.port)
                 })
@@ -153,7 +156,7 @@ fn send(probe: Probe, guests: &[Guest]) -> Sent {
 
 /// Sends all probes, waits for those that are `allowed`, and returns which have arrived a moment later.
 fn arrivals(probes: &[Probe], allowed: &[bool], guests: &[Guest], servers: &[Server]) -> Vec<bool> {
-    let sent = Vec::from_iter(probes.iter().map(|it| send(*it, guests)));
+    let sent = Vec::from_iter(probes.iter().map(|probe| send(*probe, guests)));
     let mut senders = BTreeSet::new();
     let mut look = || {
         for server in servers {
@@ -181,13 +184,15 @@ fn arrivals(probes: &[Probe], allowed: &[bool], guests: &[Guest], servers: &[Ser
 
 /// Waits until every host has the names of the model in its rules.
 fn wait_for_names(site: &Site<3>, models: &[Model]) {
-    let count = GUESTS + models.iter().map(|it| it.names.len()).sum::<usize>();
+    let count = GUESTS + models.iter().map(|model| model.names.len()).sum::<usize>();
     wait_until("the names to arrive", || {
-        let tables = site.hosts.each_ref().map(|it| it.status("dns"));
-        tables.iter().all(|it| *it == tables[0]) && tables[0].matches(" 10.").count() == count
+        let tables = site.hosts.each_ref().map(|host| host.status("dns"));
+        tables.iter().all(|table| *table == tables[0]) && tables[0].matches(" 10.").count() == count
     });
     // The status is read after the rules are brought up to date.
-    site.hosts.iter().for_each(|it| drop(it.status("policy")));
+    site.hosts
+        .iter()
+        .for_each(|host| drop(host.status("policy")));
 }
 
 #[test]
@@ -196,20 +201,21 @@ fn packets_agree_with_explain() {
     let Some(site) = Site::new(["a", "b", "c"]) else {
         return;
     };
-    let guests = Vec::from_iter((0..GUESTS).map(|it| site.guest(it % 3, &format!("g{it}"), &[])));
+    let guests =
+        Vec::from_iter((0..GUESTS).map(|index| site.guest(index % 3, &format!("g{index}"), &[])));
     let servers = Vec::from_iter(
         guests
             .iter()
-            .flat_map(|it| PORTS.map(|port| Server::new(it, port))),
+            .flat_map(|guest| PORTS.map(|port| Server::new(guest, port))),
     );
     for (guest, other) in guests
         .iter()
-        .flat_map(|it| guests.iter().map(move |other| (it, other)))
+        .flat_map(|guest| guests.iter().map(move |other| (guest, other)))
     {
         other
             .addresses
             .iter()
-            .for_each(|it| lab::traffic::wait_ping(guest, &it.to_string()));
+            .for_each(|address| lab::traffic::wait_ping(guest, &address.to_string()));
     }
     let mut models = Vec::from_iter((0..GUESTS).map(|_| Model::default()));
     let (mut chance, mut counts) = (Chance::new(92), [0; 2]);
@@ -229,7 +235,7 @@ fn packets_agree_with_explain() {
         let explained = Vec::from_iter(probes.iter().map(|probe| {
             let [from, to] = probe
                 .ends
-                .map(|it| guests[it].addresses[usize::from(probe.is_ipv6)].to_string());
+                .map(|index| guests[index].addresses[usize::from(probe.is_ipv6)].to_string());
             let port = format!(
                 "{}/{}",
                 probe.port,
@@ -239,7 +245,7 @@ fn packets_agree_with_explain() {
         }));
         assert_eq!(
             explained,
-            Vec::from_iter(probes.iter().map(|it| expected(*it, &models))),
+            Vec::from_iter(probes.iter().map(|probe| expected(*probe, &models))),
             "round {round}: {probes:?}"
         );
         assert_eq!(
@@ -249,14 +255,16 @@ fn packets_agree_with_explain() {
         );
         explained
             .iter()
-            .for_each(|it| counts[usize::from(*it)] += 1);
+            .for_each(|outcome| counts[usize::from(*outcome)] += 1);
     }
     eprintln!(
         "{} probes were blocked, and {} passed",
         counts[0], counts[1]
     );
     assert!(
-        counts.iter().all(|it| *it * 10 > counts[0] + counts[1]),
+        counts
+            .iter()
+            .all(|count| *count * 10 > counts[0] + counts[1]),
         "{counts:?}"
     );
 }

@@ -33,7 +33,7 @@ fn no_restart_opens_anything_or_closes_what_is_allowed() {
     server.wait(&web, db.addresses[0], TCP);
     let dns = lab::names::server(a);
     let query = Lookup::new(&Hostname::parse("secret.example.com").expect("a name"), 1);
-    let sockets = [&web, &local, &db].map(|it| it.within(|| sender_for(db.addresses[0])));
+    let sockets = [&web, &local, &db].map(|guest| guest.within(|| sender_for(db.addresses[0])));
     let (to_db, to_local) = ((db.addresses[0], 80), (local.addresses[0], 80));
     let forbidden = || {
         // A send fails while the other end does not answer ARP.
@@ -57,7 +57,7 @@ fn no_restart_opens_anything_or_closes_what_is_allowed() {
             &|| {
                 let killed = a.kill_daemon();
                 wait_until("a new daemon", || {
-                    a.daemon_pid().is_some_and(|it| it != killed)
+                    a.daemon_pid().is_some_and(|pid| pid != killed)
                         && a.weft(&["status", "policy"]).code == 0
                 });
             },

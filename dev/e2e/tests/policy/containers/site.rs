@@ -105,7 +105,7 @@ impl<const N: usize> Site<N> {
     }
 
     pub(crate) fn launch(&self, host: usize) {
-        let peers = Vec::from_iter(self.hosts.iter().map(|it| it.address(0)));
+        let peers = Vec::from_iter(self.hosts.iter().map(|host| host.address(0)));
         let peers = peers.iter().map(String::as_str);
         self.hosts[host].launch(&Vec::from_iter(
             self.outside.flags().into_iter().chain(peers),
@@ -147,7 +147,7 @@ impl Guest {
         let added = container.weft("attach", flags).ok();
         let mut addresses = added
             .split_whitespace()
-            .map(|it| it.parse().expect("an address"));
+            .map(|word| word.parse().expect("an address"));
         let addresses = [(); 2].map(|()| addresses.next().expect("both families"));
         lab::names::name(&container, &format!("{name}.weave.local"));
         Self {
@@ -190,9 +190,9 @@ impl Server {
     /// Returns the senders of the datagrams that have arrived.
     pub(crate) fn senders(&self) -> Vec<SocketAddr> {
         let next = || self.udp.recv_from(&mut [0; 64]).ok();
-        let senders = std::iter::from_fn(next).map(|it| it.1);
+        let senders = std::iter::from_fn(next).map(|received| received.1);
         senders
-            .map(|it| SocketAddr::new(it.ip().to_canonical(), it.port()))
+            .map(|sender| SocketAddr::new(sender.ip().to_canonical(), sender.port()))
             .collect()
     }
 
@@ -207,7 +207,7 @@ impl Server {
         });
         if connected
             .as_ref()
-            .is_err_and(|it| it.kind() == ErrorKind::ConnectionRefused)
+            .is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
         {
             panic!("{to} is refused, and not dropped");
         }
@@ -215,7 +215,7 @@ impl Server {
         let port = socket.local_addr().expect("it is bound").port();
         [
             connected.is_ok(),
-            self.senders().iter().any(|it| it.port() == port),
+            self.senders().iter().any(|sender| sender.port() == port),
         ]
     }
 
@@ -275,5 +275,5 @@ pub(crate) fn is_allowed(host: &Host, question: &[&str]) -> bool {
 
 /// Reads a number from the environment, by which a test runs at its full size.
 pub(crate) fn size(variable: &str, otherwise: usize) -> usize {
-    std::env::var(variable).map_or(otherwise, |it| it.parse().expect("a number"))
+    std::env::var(variable).map_or(otherwise, |text| text.parse().expect("a number"))
 }

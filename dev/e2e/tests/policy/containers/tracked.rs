@@ -42,8 +42,8 @@ fn an_icmp_error_passes_egress_rules_only_from_an_end_of_its_flow() {
     let db = site.guest(0, "db", &["--egress", "none"]);
     let (web, server) = (site.guest(0, "web", &[]), Server::new(&db, 80));
     let flow = establish(&web, &db, &server);
-    let ends = [flow.local_addr(), flow.peer_addr()].map(|it| {
-        let end = it.expect("it is connected");
+    let ends = [flow.local_addr(), flow.peer_addr()].map(|address| {
+        let end = address.expect("it is connected");
         SocketAddrV4::new(wire::embedded_ipv4(end.ip()), end.port())
     });
     let mut unreachable = [&[3, 3, 0, 0, 0, 0, 0, 0], &*packet("UDP", ends[0], ends[1])].concat();
@@ -52,7 +52,7 @@ fn an_icmp_error_passes_egress_rules_only_from_an_end_of_its_flow() {
     for (sender, expected) in [(&closed, false), (&db, true)] {
         let raw = sender.within(|| Socket::new(Domain::IPV4, Type::RAW, Some(Protocol::ICMPV4)));
         let to = SocketAddr::from(ends[0]).into();
-        raw.and_then(|it| it.send_to(&unreachable, &to))
+        raw.and_then(|socket| socket.send_to(&unreachable, &to))
             .expect("it is sent");
         wait_ping(&web, &sender.addresses[0].to_string());
         let error = flow.take_error().expect("it is a socket");

@@ -127,7 +127,8 @@ impl World<'_> {
                 (Request::Delete(Delete { ident }), must_succeed)
             }
             Ask::Lookup(who) => {
-                let (ident, subnet) = (ident(n, who), Some(self.plan.universe));
+                let ident = ident(n, who);
+                let subnet = Some(self.plan.universe);
                 (Request::Lookup(Lookup { ident, subnet }), false)
             }
             Ask::Prime(wait) => (Request::Prime(wait), false),
@@ -154,11 +155,13 @@ impl World<'_> {
         if !self.peers[n].is_running() || self.peers[n].fate != Fate::Here || here.count() <= 2 {
             return Ok(());
         }
+
         // The operator makes room first.
         self.set_disk_full(n, false)?;
         if !self.peers[n].is_running() {
             return Ok(());
         }
+
         self.befell("leave", || format!("{n} leaves"));
         if self.peers[n].held_in(self.plan.universe.range()) > 0 {
             let is_taker = self.takers.iter().any(|(taker, _)| *taker == n);
@@ -170,6 +173,7 @@ impl World<'_> {
             *self.faults.entry(kind).or_default() += 1;
         }
         self.note_cause(n);
+
         let peer = &mut self.peers[n];
         peer.fate = Fate::Left;
         peer.promises.clear();
@@ -178,8 +182,10 @@ impl World<'_> {
             .values_mut()
             .for_each(|w| w.may_be_cancelled = true);
         self.users.replace(n, &[]);
+
         self.submit(n, &Request::Leave, false);
         self.after_input(n)?;
+
         let run = self.peers[n].run;
         let gone = Happening::Gone { site: n, run };
         self.queue.push(self.now + LEAVE_TAKES, gone);
@@ -228,14 +234,20 @@ impl World<'_> {
         if !is_dead || !misses || !may_ask || !is_known || self.peers[at].is_disk_full {
             return Ok(false);
         }
+
         let kind = if again { "takeover again" } else { "takeover" };
         self.befell(kind, || format!("{at} takes {victim} over"));
         self.peers[victim].is_taken_over = true;
         self.users.outlaw(victim, Vec::new());
+
         if self.takers.iter().any(|(taker, _)| *taker == victim) {
             *self.faults.entry("takeover of a taker").or_default() += 1;
         }
-        if self.takers.iter().any(|it| it.1 == victim && it.0 != at) {
+        if self
+            .takers
+            .iter()
+            .any(|&(taker, removed)| removed == victim && taker != at)
+        {
             *self.faults.entry("takeover at a second peer").or_default() += 1;
         }
         self.takers.push((at, victim));
@@ -243,6 +255,7 @@ impl World<'_> {
             let had = self.peers[victim].left.clone();
             self.disputed.extend(had);
         }
+
         let name = self.peers[victim].site.name;
         let ring = self.peers[at].ring().iter();
         let gained = ring.filter(|entry| entry.peer == name);
@@ -251,6 +264,7 @@ impl World<'_> {
         self.note_second_taker(at, victim, &gained);
         self.note_overtaken(at, &gained);
         self.peers[at].gained.extend(gained);
+
         let peer = nickname(victim);
         let is_forced = false;
         self.submit(at, &Request::TakeOver(TakeOver { peer, is_forced }), false);
@@ -311,6 +325,7 @@ impl World<'_> {
         let Some(waiting) = self.peers[n].waiting.remove(&ticket) else {
             return Err(format!("{n} answers {ticket:?} twice: {outcome:?}"));
         };
+
         self.trace(|| format!("{n} answers {:?}: {outcome:?}", waiting.request));
         let local = self.peers[n].local(self.now);
         self.peers[n].promises.expire(local);
@@ -318,6 +333,7 @@ impl World<'_> {
         if let Err(refusal) = &outcome {
             *self.refusals.entry(refusal.code()).or_default() += 1;
         }
+
         let kind = match &outcome {
             Ok(Answer::Done) => "done",
             Ok(Answer::Address(_)) => "address",
@@ -345,6 +361,7 @@ impl World<'_> {
         if self.peers[n].site.is_original && kind == "address" {
             self.lucky_at = self.now;
         }
+
         match outcome {
             Ok(answer) => self.served(n, &waiting, &answer),
             Err(_) => Ok(()),
@@ -373,6 +390,7 @@ impl World<'_> {
             | Request::Leave
             | Request::Seed => false,
         };
+
         if is_right {
             return Ok(());
         }
@@ -463,6 +481,7 @@ impl World<'_> {
                 .living
                 .get(&address)
                 .is_some_and(|user| user == ident);
+
         let is_new = is_managed && !is_held && !self.users.are_used_by(n, address) && !is_kept();
         if is_new {
             self.check_living(n, ident, address)?;
@@ -481,6 +500,7 @@ impl World<'_> {
         {
             return Err(format!("{n} gives {cidr} out, which it says is held"));
         }
+
         let hosts = subnet.host_range();
         if cidr.prefix_len() != subnet.prefix_len() || !(is_held || hosts.contains(address)) {
             // It may be held without having been acknowledged, after a claim or a crash, and used although its
@@ -499,6 +519,7 @@ impl World<'_> {
                 return Err(format!("{n} gives {cidr} out in {subnet}"));
             }
         }
+
         let mut others = promises.iter().filter(|(other, _)| *other != ident);
         match others.find(|(_, held)| *held == address) {
             Some((other, _)) => Err(format!("{n} gives {cidr} to {ident} and {other}")),

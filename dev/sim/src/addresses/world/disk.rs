@@ -11,7 +11,8 @@ impl World<'_> {
         if is_full || peer.unsaved.is_empty() {
             return Ok(());
         }
-        let (rows, local) = (std::mem::take(&mut peer.unsaved), peer.local(self.now));
+        let rows = std::mem::take(&mut peer.unsaved);
+        let local = peer.local(self.now);
         peer.persist(rows);
         peer.is_touched = true;
         if let Some(ipam) = peer.ipam.as_mut().and_then(|ipam| ipam.as_weft()) {
@@ -26,7 +27,8 @@ impl World<'_> {
         if !peer.is_disk_full {
             return;
         }
-        let (local, was_saved) = (peer.local(self.now), peer.unsaved.is_empty());
+        let local = peer.local(self.now);
+        let was_saved = peer.unsaved.is_empty();
         let Some(ipam) = peer.ipam.as_mut().and_then(|ipam| ipam.as_weft()) else {
             return;
         };

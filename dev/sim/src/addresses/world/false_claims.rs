@@ -23,8 +23,10 @@ impl World<'_> {
         if !is_heard || is_original(from) || is_original(about) {
             return Ok(());
         }
+
         let [liar, owner] = [from, about].map(|n| self.peers[n].site.name);
-        let (ring, true_ring) = (self.peers[from].ring(), self.peers[about].ring());
+        let ring = self.peers[from].ring();
+        let true_ring = self.peers[about].ring();
         let is_so = |entry: &&EntryStatus| {
             let mut entries = true_ring.iter();
             let is_same = |other: &EntryStatus| {
@@ -41,6 +43,7 @@ impl World<'_> {
         let Some(range) = ranges.find(may_be_told) else {
             return Ok(());
         };
+
         let ipam = self.peers[from].ipam.as_ref().expect("it runs");
         let Some(state) = ipam.gossip_state() else {
             return Ok(());
@@ -51,9 +54,11 @@ impl World<'_> {
         let entry = entries.next().expect("it is in its ring");
         entry.peer = liar;
         entry.version += self.rng.random_range(1..=NEWER_MAX);
+
         self.befell("rumour", || {
             format!("{from} says that something of {about} is its own")
         });
+
         let peer = &mut self.peers[about];
         let local = peer.local(self.now);
         let ipam = peer.ipam.as_mut().expect("it runs");

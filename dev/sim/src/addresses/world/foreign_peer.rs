@@ -23,14 +23,16 @@ impl World<'_> {
         if !self.peers[site].is_running() {
             return Ok(());
         }
+
         // Who has no ring takes any of its range.
         let is_same_range = self.peers[site].has_ring() && self.rng.random();
-        let what = if is_same_range {
+        let fault = if is_same_range {
             "ring of other seeds"
         } else {
             "ring of another range"
         };
-        self.befell(what, || format!("{site} hears a {what}"));
+        self.befell(fault, || format!("{site} hears a {fault}"));
+
         let universe = self.plan.universe.range();
         let start = if is_same_range {
             universe.start
@@ -52,17 +54,21 @@ impl World<'_> {
             ring: Some(ring),
             ..GossipState::default()
         };
+
         let mut known = self.known_to(site);
         known.insert(STRANGER, nickname(site));
         let peer = &mut self.peers[site];
-        let (local, run) = (peer.local(self.now), peer.run);
+        let local = peer.local(self.now);
+        let run = peer.run;
         let ipam = peer.ipam.as_mut().expect("it runs");
         ipam.handle_peers(known, local);
         ipam.handle_gossip(Delivery::Neighbour(STRANGER), &encode_state(&state), local);
+
         let status = ipam.status();
         if status.refused.is_empty() || status.owners.iter().any(|owner| owner.peer == STRANGER) {
-            return Err(format!("{site} does not refuse a {what}"));
+            return Err(format!("{site} does not refuse a {fault}"));
         }
+
         let about = Vec::new();
         self.queue
             .push(self.now + STAY, Happening::Learn { site, run, about });

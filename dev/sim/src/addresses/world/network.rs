@@ -63,9 +63,10 @@ impl Body {
 }
 
 impl World<'_> {
-    pub(super) fn reaches(&self, one: usize, two: usize) -> bool {
-        let (one, two) = (&self.peers[one], &self.peers[two]);
-        one.is_running() && two.is_running() && one.side == two.side
+    pub(super) fn reaches(&self, first: usize, second: usize) -> bool {
+        let first = &self.peers[first];
+        let second = &self.peers[second];
+        first.is_running() && second.is_running() && first.side == second.side
     }
 
     /// Somebody came, went, or the network changed: all meshes will know, sooner or later.
@@ -75,7 +76,8 @@ impl World<'_> {
             if !self.peers[site].is_running() {
                 continue;
             }
-            let (mut new, mut gone) = (Vec::new(), Vec::new());
+            let mut new = Vec::new();
+            let mut gone = Vec::new();
             for other in (0..self.peers.len()).filter(|other| *other != site) {
                 let knows = self.peers[site].known.contains(&other);
                 match (knows, self.reaches(site, other)) {
@@ -125,6 +127,7 @@ impl World<'_> {
             let is_absent = !peer.is_running() || theirs >= ours || peer.is_parted || is_missed;
             peer.absent_since = is_absent.then(|| peer.absent_since.unwrap_or(self.now));
         }
+
         for n in 0..self.peers.len() {
             if self.now < self.peers[n].missed_until && self.is_voted_off(n) {
                 self.note_cause(n);
@@ -162,6 +165,7 @@ impl World<'_> {
             let mut own = self.gifts.iter().filter(|own| own.giver == n);
             own.any(|own| own.heir == gift.giver && own.range.overlaps(gift.range))
         };
+
         let gifts = self
             .gifts
             .iter()
@@ -172,13 +176,15 @@ impl World<'_> {
                 .then_some((gift.range, entry.generation()))
         });
         let had: Vec<(Range, u32)> = own_entries(peer).chain(unheard).collect();
+
         others.any(|ring| has_voted(ring.iter(), peer, &had))
     }
 
     /// Two parts of a network never both take by vote what peers in the other part own. What counts is what a peer has
     /// just become the heir of, having owned these ranges `before`: news of earlier votes reaches both.
     pub(super) fn check_votes(&mut self, n: usize, before: &[Range]) -> Result<(), Violation> {
-        let (heir, side) = (&self.peers[n], self.peers[n].side);
+        let heir = &self.peers[n];
+        let side = self.peers[n].side;
         let is_new = |entry: &&EntryStatus| {
             entry.peer == heir.site.name && !before.iter().any(|range| range.contains(entry.token))
         };
@@ -186,11 +192,13 @@ impl World<'_> {
             let had: Vec<_> = own_entries(peer).collect();
             has_voted(heir.ring().iter().filter(is_new), peer, &had)
         };
+
         let is_candidate = |peer: &Peer| peer.is_running() && !peer.is_taken_over;
         let others = self.peers.iter().filter(|peer| peer.side != side);
         let victims = others.filter(|peer| is_candidate(peer) && is_victim(peer));
         let victims: Vec<_> = victims.map(|peer| (side, peer.number)).collect();
         self.voted_off.extend(victims);
+
         let is_ours = |victim: &usize| is_candidate(&self.peers[*victim]);
         let voted_off = self.voted_off.iter().filter(|(_, victim)| is_ours(victim));
         let sides: BTreeSet<u8> = voted_off.map(|(side, _)| *side).collect();
@@ -213,6 +221,7 @@ impl World<'_> {
                 met.push(other);
             }
         }
+
         let known = self.known_to(n);
         self.trace(|| format!("{n} knows {:?}", self.peers[n].known));
         let local = self.peers[n].local(self.now);
@@ -221,6 +230,7 @@ impl World<'_> {
         };
         ipam.handle_peers(known, local);
         self.after_input(n)?;
+
         met.shuffle(&mut self.rng);
         met.truncate(GREETED_MAX);
         self.tell(n, &met);
@@ -240,7 +250,8 @@ impl World<'_> {
         some.shuffle(&mut self.rng);
         some.truncate(GOSSIP_TO_MAX);
         self.tell(n, &some);
-        let (site, run) = (n, self.peers[n].run);
+        let site = n;
+        let run = self.peers[n].run;
         self.queue
             .push(self.now + GOSSIP_INTERVAL, Happening::Gossip { site, run });
         Ok(())
@@ -276,15 +287,17 @@ impl World<'_> {
         if !self.reaches(n, to) && self.rng.random() {
             return Err("link to relay peer is congested");
         }
+
         self.trace(|| {
-            let what = match payload.first() {
+            let content = match payload.first() {
                 Some(0) => "space request",
                 Some(1) => "ring",
                 Some(2) => "denial",
                 _ => "something",
             };
-            format!("{n} -> {to} {what}")
+            format!("{n} -> {to} {content}")
         });
+
         let delivery = Delivery::Unicast(self.peers[n].site.name);
         self.send(n, to, &Body::Allocation(delivery, payload.into()), &[]);
         Ok(())
@@ -332,6 +345,7 @@ impl World<'_> {
         if happens(&mut self.rng, weather.loss) {
             return;
         }
+
         let copies = 1 + u32::from(happens(&mut self.rng, weather.duplication));
         for _ in 0..copies {
             let delay_max = u64::try_from(self.plan.delay_max.as_micros()).expect("short");
@@ -375,6 +389,7 @@ impl World<'_> {
             }
             return Ok(());
         }
+
         let local = peer.local(self.now);
         let Some(ipam) = &mut self.peers[to].ipam else {
             return Ok(());
@@ -384,6 +399,7 @@ impl World<'_> {
             Body::Weft(from, payload) => ipam.handle_weft(*from, payload, local),
         }
         self.after_input(to)?;
+
         if let Body::Allocation(delivery, _) = &message.body
             && !message.relay.is_empty()
             && let Some(state) = self.state(to)

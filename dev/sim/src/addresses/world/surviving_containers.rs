@@ -16,8 +16,8 @@ impl World<'_> {
     pub(super) fn lose_disk(&mut self, n: usize) {
         self.note_cause(n);
         if self.has_unheard_gift(n) {
-            let what = "blank, with a gift that nobody who runs knows";
-            self.befell(what, || format!("{n} lost a gift with it"));
+            let fault = "blank, with a gift that nobody who runs knows";
+            self.befell(fault, || format!("{n} lost a gift with it"));
         }
         let peer = &mut self.peers[n];
         let containers = &peer.containers;
@@ -67,8 +67,8 @@ impl World<'_> {
         let peer = &mut self.peers[n];
         let promises = &mut peer.promises;
         peer.living.retain(|address, ident| {
-            let of = holdings.iter().find(|holding| holding.ident == *ident);
-            let mut held = of.iter().flat_map(|of| &of.cidrs);
+            let holding = holdings.iter().find(|holding| holding.ident == *ident);
+            let mut held = holding.iter().flat_map(|holding| &holding.cidrs);
             let is_known = held.any(|cidr| u32::from(cidr.address()) == *address);
             if is_known {
                 promises.add(ident, *address, true);
@@ -96,7 +96,8 @@ impl World<'_> {
             }
             let is_used = self.users.are_used_by(owner, address.to_bits());
             if !is_used || lost.clash.is_none() {
-                let (n, clash) = (peer.number, &lost.clash);
+                let n = peer.number;
+                let clash = &lost.clash;
                 return Err(format!(
                     "{n} uses {address} of {owner}, which does not; clash: {clash:?}"
                 ));

@@ -72,9 +72,9 @@ impl World<'_> {
     }
 
     /// Whether the same peer may be removed at two. Two originals would both use what they took.
-    pub(super) fn may_both_take_over(&self, one: usize, two: usize) -> bool {
-        let both = [one, two].map(|taker| self.peers[taker].site.is_original);
-        !self.plan.has_originals() || both != [true, true] && self.reaches(one, two)
+    pub(super) fn may_both_take_over(&self, first: usize, second: usize) -> bool {
+        let both = [first, second].map(|taker| self.peers[taker].site.is_original);
+        !self.plan.has_originals() || both != [true, true] && self.reaches(first, second)
     }
 
     /// Whether a peer that perished comes back. A removed original never gives up what it uses: it has to be reset first.
@@ -101,9 +101,11 @@ impl World<'_> {
     /// Whether a peer waits for the word of another one about a range however long it hears none: that one owns something by its
     /// ring, and was not out of its reach when it took the range over.
     fn awaits(&self, n: usize, other: usize, range: Range) -> bool {
-        let (peer, name) = (&self.peers[n], self.peers[other].site.name);
+        let peer = &self.peers[n];
+        let name = self.peers[other].site.name;
         let mut unasked = self.unasked.iter();
-        let is_witness = !unasked.any(|it| (it.0, it.1) == (n, other) && it.2.overlaps(range));
+        let is_witness =
+            !unasked.any(|entry| (entry.0, entry.1) == (n, other) && entry.2.overlaps(range));
         is_witness && peer.ring().iter().any(|entry| entry.peer == name)
     }
 
@@ -148,7 +150,8 @@ impl World<'_> {
     /// that any more.
     fn excuse_overtaken(&mut self, n: usize, range: Range) -> bool {
         let mut overtaken = self.overtaken.iter();
-        let is_so = overtaken.any(|(whose, what)| *whose == n && what.overlaps(range));
+        let is_so =
+            overtaken.any(|(whose, taken_range)| *whose == n && taken_range.overlaps(range));
         if is_so {
             self.outlaw(n, range);
         }
@@ -215,6 +218,7 @@ impl World<'_> {
         if !self.has_cause(range) || is_avoidable {
             return false;
         }
+
         let are_overtaken = [one, two].map(|n| self.excuse_overtaken(n, range));
         if are_overtaken != [false; 2] {
             return true;
@@ -222,11 +226,13 @@ impl World<'_> {
         if self.excuse_heir(one, range) || self.excuse_heir(two, range) {
             return true;
         }
+
         let (old, new) = match first.cmp(&second) {
             std::cmp::Ordering::Less => (one, two),
             std::cmp::Ordering::Equal => return self.excuse_equals(one, two, range),
             std::cmp::Ordering::Greater => (two, one),
         };
+
         // It could have heard of it from others, if that is no news to them.
         let gained = &self.peers[new].gained;
         let gained_at = gained.iter().filter(|(gained, _)| gained.overlaps(range));
@@ -238,28 +244,30 @@ impl World<'_> {
         if !is_news && told.any(|other| self.has_heard(old, other)) {
             return false;
         }
+
         // Who lost its disk asks all whom it knows to own something, but for what it gained since.
         let is_from_before = self.lost_disk(new) && gained_at.is_none();
         if is_from_before && self.knows_as_owner(new, old) {
             return false;
         }
+
         self.outlaw(old, range);
         true
     }
 
     /// Neither has the later word: the operator removed the same peer at both, which could not hear each other; or one
     /// lost its disk, and with it that it gave the range to the other, of which nobody it met knew.
-    fn excuse_equals(&mut self, one: usize, two: usize, range: Range) -> bool {
+    fn excuse_equals(&mut self, first: usize, second: usize, range: Range) -> bool {
         if self
             .disputed
             .iter()
             .any(|disputed| disputed.overlaps(range))
         {
-            self.outlaw(one, range);
-            self.outlaw(two, range);
+            self.outlaw(first, range);
+            self.outlaw(second, range);
             return true;
         }
-        let pairs = [(one, two), (two, one)];
+        let pairs = [(first, second), (second, first)];
         let forgetful = pairs
             .into_iter()
             .find(|(n, heir)| self.has_forgotten(*n, *heir, range));
@@ -297,6 +305,7 @@ impl World<'_> {
         if self.excuse_overtaken(heir, range) {
             return true;
         }
+
         let gifts = self.gifts.iter();
         let gifts = gifts.filter(|gift| gift.heir == heir && gift.range.overlaps(range));
         let is_excused = gifts.clone().any(|gift| gift.was_lost);
@@ -305,6 +314,7 @@ impl World<'_> {
             .filter(|n| self.has_forgotten(*n, heir, range))
             .collect();
         let is_excused = is_excused || !forgetful.is_empty();
+
         if is_excused {
             self.outlaw(heir, range);
         }
@@ -322,6 +332,7 @@ impl World<'_> {
         if less.is_empty() {
             return;
         }
+
         let first = self.gifts.len();
         for entry in peer.ring() {
             let land = Range::new(entry.token, entry.token + entry.size);
@@ -342,9 +353,12 @@ impl World<'_> {
                 was_lost,
             }));
         }
+
         for gift in &self.gifts[first..] {
             let mut overtaken = self.overtaken.iter();
-            if overtaken.any(|(whose, what)| *whose == giver && what.overlaps(gift.range)) {
+            if overtaken
+                .any(|(whose, taken_range)| *whose == giver && taken_range.overlaps(gift.range))
+            {
                 self.overtaken.push((gift.heir, gift.range));
             }
             self.peers[gift.heir].gained.push((gift.range, self.now));
@@ -390,10 +404,8 @@ impl World<'_> {
                 return self.has_heard(n, other) && self.has_heard(other, n);
             }
             let is_known = |start: u32| {
-                let (theirs, ours) = (
-                    self.peers[other].entry_around(start),
-                    peer.entry_around(start),
-                );
+                let theirs = self.peers[other].entry_around(start);
+                let ours = peer.entry_around(start);
                 let pair = theirs.zip(ours);
                 pair.is_none_or(|(theirs, ours)| {
                     theirs.peer == ours.peer || theirs.version < ours.version
@@ -407,10 +419,12 @@ impl World<'_> {
                 is_known(range.start) && parts.all(|token| is_known(*token))
             })
         });
+
         let status = peer.ipam.as_ref().expect("it runs").status();
         let is_clear = status.displaced.is_empty()
             && status.contested.is_empty()
             && status.unconfirmed.is_empty();
+
         let running = self.peers.iter().filter(|peer| peer.is_running());
         let everybody = running.filter(|other| other.number == n || !self.clings(other));
         let everybody: Vec<&Peer> = everybody.collect();
@@ -419,6 +433,7 @@ impl World<'_> {
             && is_clear
             && self.rings_agree(&everybody).is_ok()
             && !self.users.clash(n, addresses);
+
         if is_bound {
             self.befell("bound again", || format!("{n} is bound by the rules again"));
             let peer = &mut self.peers[n];
@@ -434,6 +449,7 @@ impl World<'_> {
         if !peer.site.is_original {
             return false;
         }
+
         let others = self.peers.iter().filter(|other| other.is_running());
         let mut entries = others.flat_map(Peer::ring);
         let has_strayed = |owner: &PeerName| {
@@ -453,6 +469,7 @@ impl World<'_> {
             let may_be = || peer.is_outlaw || has_strayed(&entry.peer) || died_unaware(entry);
             entry.peer != peer.site.name && is_inside && may_be()
         };
+
         self.heeds_the_dead(peer)
             || self.rivals_the_dead(peer)
             || self.was_misled(peer)
@@ -530,20 +547,23 @@ impl World<'_> {
             let is_in = |ranges: &[Range]| ranges.iter().any(|range| range.contains(entry.token));
             is_in(&peer.owned)
                 && is_in(&self.disputed)
-                && owner.is_some_and(|it| !self.peers[it].is_running() && took_the_same(it))
+                && owner
+                    .is_some_and(|owner| !self.peers[owner].is_running() && took_the_same(owner))
         })
     }
 
     /// A peer that was removed at an original, and lost its disk before or after, has the later word: it began anew, and
     /// originals do not count generations. The original cannot give up what it uses.
     pub(in crate::addresses) fn note_outdone(&mut self, victim: usize) {
-        let (takers, peers) = (&self.takers, &self.peers);
+        let takers = &self.takers;
+        let peers = &self.peers;
         let outdone = takers.iter().filter(|(taker, taken)| {
             *taken == victim
                 && peers[*taker].site.is_original
                 && peers[victim].blank_run > 0
                 && !peers[*taker].is_outlaw
         });
+
         let outdone = outdone.filter_map(|&(taker, _)| {
             let is_later = |at: u32| peers[victim].generation(at) > peers[taker].generation(at);
             let owned = peers[victim].owned.iter();
@@ -554,6 +574,7 @@ impl World<'_> {
             let range = both.find(|range| is_later(range.start))?;
             Some((taker, range))
         });
+
         for (taker, range) in outdone.collect::<Vec<_>>() {
             self.outlaw(taker, range);
         }

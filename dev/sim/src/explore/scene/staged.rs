@@ -408,6 +408,7 @@ fn after_unheard_cut(name: &'static str, host: u32, owner: usize) -> Scene {
             peer: owner,
         },
     ];
+
     let mut scene = staged(name, &[0], &opening, &[]).promising(&promises);
     scene.staging.unaware = Some(2);
     scene
@@ -439,8 +440,10 @@ fn after_return(title: &'static str, then: &[Cue], asker: usize) -> Scene {
         Delay(1, 0),
         Tell(1, 2),
     ];
-    let (opening, peer) = ([&opening, then].concat(), asker);
+    let opening = [&opening, then].concat();
+    let peer = asker;
     let open = [Claim { peer, host: 6 }];
+
     let mut scene = staged(title, &[2, ABSENT], &opening, &open).promising(&[Kept(2)]);
     // Until the verdict.
     scene.staging.unaware = Some(1);
@@ -534,6 +537,7 @@ fn rival() -> Scene {
         Lose,
     ];
     let open = [Claim { peer: 0, host: 6 }];
+
     let mut scene = staged("rival", &[0, 1, 2, ABSENT], &opening, &open).promising(&[Kept(8)]);
     scene.staging.unaware = Some(1);
     // Contests are not on disk.
@@ -558,14 +562,17 @@ fn crossing() -> Scene {
 
 /// The same, but 0 removes one that had taken over before: its generation is the later one.
 fn generations() -> Scene {
-    let of = ABSENT + 1;
+    let removed = ABSENT + 1;
     let opening = [
         Ask(Keep { peer: 2, host: 6 }),
         Lose,
-        lie(0, of, 6, BY_TAKEOVER),
+        lie(0, removed, 6, BY_TAKEOVER),
         Tell(2, 0),
         Lose,
-        Ask(TakeOver { peer: 0, of }),
+        Ask(TakeOver {
+            peer: 0,
+            of: removed,
+        }),
         take_over(1),
         Tell(0, 1),
         Tell(1, 0),
@@ -597,6 +604,7 @@ fn third_taker() -> Scene {
         Lose,
     ];
     let open = [Claim { peer: 1, host: 6 }];
+
     let mut scene =
         staged("third-taker", &[0, 1, 2, ABSENT], &opening, &open).promising(&[Kept(9)]);
     scene.staging.unaware = Some(2);
@@ -622,6 +630,7 @@ fn stale_entry() -> Scene {
         Lose,
     ];
     let open = [Claim { peer: 1, host: 6 }];
+
     let mut scene =
         staged("stale-entry", &[0, 1, 2, ABSENT], &opening, &open).promising(&[Kept(0)]);
     scene.staging.unaware = Some(2);
@@ -645,6 +654,7 @@ fn after_late_cut(name: &'static str, then: &[Cue]) -> Scene {
     ];
     let opening = [&opening, then, &[Lose]].concat();
     let open = [Claim { peer: 1, host: 6 }];
+
     let mut scene = staged(name, &[2, ABSENT], &opening, &open).promising(&[Kept(1)]);
     scene.staging.unaware = Some(2);
     scene
@@ -725,6 +735,7 @@ fn vote() -> Scene {
         Ask(Claim { peer: 2, host: 3 }),
     ];
     let promises = [Owner { host: 2, peer: 1 }, Kept(2)];
+
     let mut scene = staged("vote", &[0, 1], &opening, &[]).promising(&promises);
     scene.staging.unaware = Some(2);
     scene.staging.reclaim_after = Some(Duration::from_secs(5));

@@ -19,15 +19,19 @@ impl World {
                     self.ask(scene, wish, 0)?;
                     wish += 1;
                 }
-                Cue::Tell(from, to) => self.deliver(scene, |it| (it.from, it.to) == (from, to))?,
-                Cue::Talk(a, b) => self.deliver(scene, |it| is_between(it, a, b))?,
+                Cue::Tell(from, to) => {
+                    self.deliver(scene, |message| (message.from, message.to) == (from, to))?
+                }
+                Cue::Talk(a, b) => self.deliver(scene, |message| is_between(message, a, b))?,
                 Cue::Vote(a, b) => {
-                    self.deliver(scene, |it| is_between(it, a, b) && it.kind == Kind::Weft)?;
+                    self.deliver(scene, |message| {
+                        is_between(message, a, b) && message.kind == Kind::Weft
+                    })?;
                 }
                 Cue::Delay(from, to) => {
                     delayed.extend(
                         self.queue
-                            .extract_if(.., |it| (it.from, it.to) == (from, to)),
+                            .extract_if(.., |message| (message.from, message.to) == (from, to)),
                     );
                 }
                 Cue::Lose => self.queue.clear(),
@@ -49,6 +53,7 @@ impl World {
                 }
             }
         }
+
         self.queue.splice(..0, delayed);
         Ok(())
     }
@@ -71,7 +76,8 @@ impl World {
         let token = universe().base() + host;
         let mut at = entries.iter().rposition(|entry| entry.token <= token)?;
         if entries[at].token < token {
-            let (mut cut, rest) = (entries[at], &mut entries[at]);
+            let mut cut = entries[at];
+            let rest = &mut entries[at];
             (rest.free, rest.version) = (token - rest.token, rest.version + 1);
             (cut.token, cut.free) = (token, cut.free - rest.free);
             at += 1;

@@ -74,7 +74,8 @@ impl World<'_> {
     fn search(&self, from: usize) -> (Vec<Option<usize>>, Vec<usize>) {
         let mut parents = vec![None; self.peers.len()];
         parents[from] = Some(from);
-        let (mut order, mut waiting) = (Vec::new(), VecDeque::from([from]));
+        let mut order = Vec::new();
+        let mut waiting = VecDeque::from([from]);
         while let Some(n) = waiting.pop_front() {
             order.push(n);
             for &next in &self.links[n] {
@@ -125,7 +126,8 @@ impl World<'_> {
     }
 
     fn tell_state(&mut self, n: usize, to: usize) -> Result<(), Violation> {
-        let (now, unix) = (self.instant(), self.unix(n));
+        let now = self.instant();
+        let unix = self.unix(n);
         if self.speak_weft(n, to) {
             self.show_digest(n, to);
             return Ok(());
@@ -174,23 +176,26 @@ impl World<'_> {
         }
     }
 
-    pub(super) fn can_link(&self, one: usize, other: usize) -> bool {
-        let (one, other) = (&self.peers[one], &self.peers[other]);
-        one.table.is_some() && other.table.is_some() && one.side == other.side
+    pub(super) fn can_link(&self, first: usize, second: usize) -> bool {
+        let first = &self.peers[first];
+        let second = &self.peers[second];
+        first.table.is_some() && second.table.is_some() && first.side == second.side
     }
 
     /// Both ends of a new link tell each other all, if that may be news.
-    pub(super) fn link_up(&mut self, one: usize, other: usize) -> Result<(), Violation> {
-        if self.links[one].contains(&other) || !self.can_link(one, other) {
+    pub(super) fn link_up(&mut self, first: usize, second: usize) -> Result<(), Violation> {
+        if self.links[first].contains(&second) || !self.can_link(first, second) {
             return Ok(());
         }
-        self.trace(|| format!("{one} and {other} are linked"));
-        let knows = |n: usize, of: usize| self.peers[n].known.get(&of) == Some(&self.peers[of].run);
-        let is_news = !knows(one, other) || !knows(other, one);
-        self.links[one].insert(other);
-        self.links[other].insert(one);
-        self.links_changed(one);
-        for (n, to) in [(one, other), (other, one)] {
+        self.trace(|| format!("{first} and {second} are linked"));
+        let knows = |n: usize, other: usize| {
+            self.peers[n].known.get(&other) == Some(&self.peers[other].run)
+        };
+        let is_news = !knows(first, second) || !knows(second, first);
+        self.links[first].insert(second);
+        self.links[second].insert(first);
+        self.links_changed(first);
+        for (n, to) in [(first, second), (second, first)] {
             self.learn(n)?;
             if is_news {
                 self.tell_state(n, to)?;
@@ -199,14 +204,14 @@ impl World<'_> {
         Ok(())
     }
 
-    pub(super) fn link_down(&mut self, one: usize, other: usize) {
-        if self.links[one].remove(&other) {
-            self.trace(|| format!("{one} and {other} are no more linked"));
-            self.links[other].remove(&one);
-            self.links_changed(one);
-            self.links_changed(other);
+    pub(super) fn link_down(&mut self, first: usize, second: usize) {
+        if self.links[first].remove(&second) {
+            self.trace(|| format!("{first} and {second} are no more linked"));
+            self.links[second].remove(&first);
+            self.links_changed(first);
+            self.links_changed(second);
             let at = self.now + RETRY_AFTER;
-            self.queue.push(at, Happening::LinkUp(one, other));
+            self.queue.push(at, Happening::LinkUp(first, second));
         }
     }
 
@@ -229,12 +234,15 @@ impl World<'_> {
         if self.peers[n].table.is_none() {
             return Ok(());
         }
+
         let reached = self.component(n).into_iter();
         let known: BTreeMap<_, _> = reached
             .map(|other| (other, self.peers[other].run))
             .collect();
         self.peers[n].known = known;
-        let (view, now) = (self.view(n), self.instant());
+
+        let view = self.view(n);
+        let now = self.instant();
         match &mut self.peers[n].table {
             Some(Table::Weft(registry)) => registry.handle_mesh(view, now),
             Some(Table::WeavePeer(original)) => {
@@ -255,11 +263,13 @@ impl World<'_> {
         let bytes = wire_bytes(channel, delivery, self.peers[to].site.name, payload);
         self.traffic[from].0 += bytes as u64;
         self.traffic[to].1 += bytes as u64;
+
         let weather = self.weather;
         let happens = |rng: &mut StdRng, share: f64| share > 0.0 && rng.random_bool(share);
         if happens(&mut self.rng, weather.loss) {
             return;
         }
+
         let copies = 1 + u32::from(happens(&mut self.rng, weather.duplication));
         for _ in 0..copies {
             // The same for a pair at all times, so that nothing overtakes in fine weather.
@@ -291,8 +301,11 @@ impl World<'_> {
             self.queue.push(at, Happening::Message(message));
             return Ok(());
         }
+
         self.trace(|| describe(&message));
-        let (delivery, payload, now) = (message.delivery, &message.payload, self.instant());
+        let delivery = message.delivery;
+        let payload = &message.payload;
+        let now = self.instant();
         match (&mut self.peers[to].table, message.channel) {
             (Some(Table::Weft(registry)), Channel::Common) => {
                 registry.handle_gossip(delivery, payload, now);
@@ -327,6 +340,7 @@ impl World<'_> {
         let unix = self.unix(n);
         let known = self.peers[n].known.keys();
         let known = known.map(|other| self.peers[*other].site.name).collect();
+
         let Some(Table::WeavePeer(original)) = &mut self.peers[n].table else {
             return Ok(());
         };
@@ -339,6 +353,7 @@ impl World<'_> {
                 return Ok(());
             }
         };
+
         self.originate(n, &received.corrected);
         match delivery {
             Delivery::Neighbour(teller) if !received.news.is_empty() => {
@@ -365,12 +380,12 @@ fn describe(message: &Message) -> String {
     let Message {
         from, to, payload, ..
     } = message;
-    let what = match message.channel {
+    let content = match message.channel {
         Channel::Common => format!("{:?}", nameserver::decode(payload)),
         Channel::Weft => format!("{:?}", NamesMessage::decode(payload)),
     };
-    let what: String = what.chars().take(DESCRIBED_MAX).collect();
-    format!("{from} -> {to} {:?}: {what}", message.delivery)
+    let content: String = content.chars().take(DESCRIBED_MAX).collect();
+    format!("{from} -> {to} {:?}: {content}", message.delivery)
 }
 
 /// What a message takes on a link.
@@ -379,6 +394,7 @@ fn wire_bytes(channel: Channel, delivery: Delivery, to: PeerName, payload: &[u8]
         Channel::Common => (names::CHANNEL.to_owned(), payload.to_vec()),
         Channel::Weft => (names::WEFT_CHANNEL.to_owned(), payload.to_vec()),
     };
+
     let envelope = match delivery {
         Delivery::Neighbour(sender) => Envelope::GossipNeighbour {
             channel,

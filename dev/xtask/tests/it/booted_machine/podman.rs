@@ -40,7 +40,7 @@ fn podman_containers_and_the_names_on_the_host_survive_a_boot_and_a_restart() {
         return;
     };
     let mut guide = Guide::new(include_str!("../../../../../docs/podman.md"))
-        .only(|it| ["Create the network", "Start containers at boot"].contains(&it));
+        .only(|heading| ["Create the network", "Start containers at boot"].contains(&heading));
     let mut dns = Guide::new(include_str!("../../../../../docs/dns.md"));
     super::bring_packages(&machine.home());
     machine.boot();

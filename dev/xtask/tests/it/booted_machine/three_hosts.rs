@@ -81,7 +81,10 @@ impl Site {
     fn follow(&self, page: &str, heading: &str) {
         for step in steps(section(page, heading)) {
             let attempt = || self.attempt(&step);
-            if REPEATED.iter().any(|it| step.command.starts_with(it)) {
+            if REPEATED
+                .iter()
+                .any(|prefix| step.command.starts_with(prefix))
+            {
                 wait_for(step.command, attempt);
             } else {
                 attempt().unwrap_or_else(|error| panic!("{error}"));

@@ -64,7 +64,7 @@ impl Shop {
         let result: Value = serde_json::from_str(&plugin("ADD")).expect("a result");
         let second = result["ips"][0]["address"]
             .as_str()
-            .and_then(|it| it.split('/').next());
+            .and_then(|cidr| cidr.split('/').next());
         let second = second.expect("an address");
         db.namespace
             .run("sysctl", &["-q", "net.ipv4.conf.all.rp_filter=2"]);

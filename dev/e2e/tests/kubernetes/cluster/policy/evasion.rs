@@ -128,8 +128,8 @@ impl Shop {
         ];
         results
             .into_iter()
-            .filter(|it| it.1)
-            .map(|it| it.0)
+            .filter(|attempt| attempt.1)
+            .map(|attempt| attempt.0)
             .collect()
     }
 
@@ -138,7 +138,8 @@ impl Shop {
         let (site, db, near) = (&self.site, &self.db, &self.strangers[0]);
         let (n1, outside) = (&site.nodes[0].namespace, &site.outside.namespace);
         let listener = Listener::new(&db.namespace, OPEN);
-        let [own, gateway] = [outside, n1].map(|it| it.mac("eth0").parse().expect("a MAC address"));
+        let [own, gateway] =
+            [outside, n1].map(|host| host.mac("eth0").parse().expect("a MAC address"));
         let forged = frame(own, gateway, IPV4, &datagram(self.web.ip(), db.ip(), OPEN));
         site.cluster.nodes[0]
             .run("sysctl -q net.ipv4.conf.all.rp_filter=0 net.ipv4.conf.eth0.rp_filter=0");

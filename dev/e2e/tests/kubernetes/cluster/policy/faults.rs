@@ -50,7 +50,9 @@ impl Shop {
         let shut = Listener::new(&db.namespace, SHUT + 1);
         shut.assert_deaf(&near.namespace, &db.address, || {
             site.set_flags("--no-fastdp --mtu=1376");
-            n1.wait_status("connections", |it| it.matches(" sleeve ").count() == 2);
+            n1.wait_status("connections", |status| {
+                status.matches(" sleeve ").count() == 2
+            });
             self.check();
             self.check_without_bridge_netfilter();
             control.run("pkill -STOP -x kube-apiserver");
@@ -70,7 +72,7 @@ impl Shop {
         wait_ping(&near.namespace, &self.web.address);
         assert!(n1.status("policy").contains("waiting for the API server"));
         control.run("pkill -CONT -x kube-apiserver");
-        n1.wait_status("policy", |it| it.contains("Status: enforcing\n"));
+        n1.wait_status("policy", |status| status.contains("Status: enforcing\n"));
         self.check();
 
         // The periodic check alone could not be in time on each occasion.

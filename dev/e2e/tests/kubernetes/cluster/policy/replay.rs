@@ -14,7 +14,7 @@ fn translate(value: &mut Value, state: &State, pods: &[Pod]) {
         let has = |cidr: &Value, pod: &tables::Pod| {
             let cidr: Cidr = cidr
                 .as_str()
-                .and_then(|it| it.parse().ok())
+                .and_then(|text| text.parse().ok())
                 .expect("a CIDR");
             cidr.contains(pod.ip.into())
         };
@@ -23,7 +23,7 @@ fn translate(value: &mut Value, state: &State, pods: &[Pod]) {
                 .as_array()
                 .into_iter()
                 .flatten()
-                .any(|it| has(it, pod))
+                .any(|exception| has(exception, pod))
         };
         let others = state
             .pods
@@ -39,9 +39,11 @@ fn translate(value: &mut Value, state: &State, pods: &[Pod]) {
     } else if let Some(fields) = value.as_object_mut() {
         fields
             .values_mut()
-            .for_each(|it| translate(it, state, pods));
+            .for_each(|field| translate(field, state, pods));
     } else if let Some(items) = value.as_array_mut() {
-        items.iter_mut().for_each(|it| translate(it, state, pods));
+        items
+            .iter_mut()
+            .for_each(|item| translate(item, state, pods));
     }
 }
 
@@ -85,7 +87,7 @@ fn wrong_verdicts(
         state
             .probes()
             .into_iter()
-            .filter(|it| it.protocol != "SCTP"),
+            .filter(|probe| probe.protocol != "SCTP"),
     );
     let sockets = Vec::from_iter(probes.iter().enumerate().map(|(number, probe)| {
         let kind = if probe.protocol == "TCP" {
@@ -122,7 +124,7 @@ fn wrong_verdicts(
         (&tables::Probe<'_>, &(socket2::Socket, bool)),
     )| {
         let is_reset = probe.protocol == "TCP"
-            && (*is_refused || socket.take_error().is_ok_and(|it| it.is_some()));
+            && (*is_refused || socket.take_error().is_ok_and(|error| error.is_some()));
         probe.passes != (is_reset || arrived.contains(number))
     };
     let wrong = probes.iter().zip(&sockets).enumerate().filter(is_wrong);
@@ -173,14 +175,14 @@ pub(in super::super) fn check_sample(site: &Site, step: usize) {
     let names = |state: &State| Vec::from_iter(state.pods.iter().map(tables::Pod::key));
     for state in states
         .iter()
-        .filter(|it| names(it) == names(&states[0]))
+        .filter(|state| names(state) == names(&states[0]))
         .step_by(step)
     {
         let patches = patch_labels(state, &mut labels);
         site.run(&format!("{patches}{DELETE}; wait"));
-        let policies = Vec::from_iter(state.policies.iter().flatten().map(|it| {
-            let (mut spec, name) = (it["spec"].clone(), |field: &str| {
-                it["metadata"][field].as_str().expect("a name")
+        let policies = Vec::from_iter(state.policies.iter().flatten().map(|object| {
+            let (mut spec, name) = (object["spec"].clone(), |field: &str| {
+                object["metadata"][field].as_str().expect("a name")
             });
             translate(&mut spec, state, &pods);
             policy(name("namespace"), name("name"), spec)
@@ -198,7 +200,12 @@ pub(in super::super) fn check_sample(site: &Site, step: usize) {
             }
         });
     }
-    let namespaces = String::from_iter(states[0].namespaces.keys().map(|it| format!(" {it}")));
+    let namespaces = String::from_iter(
+        states[0]
+            .namespaces
+            .keys()
+            .map(|namespace| format!(" {namespace}")),
+    );
     site.run(&format!(
         "{DELETE}; for name in{namespaces}; do kubectl -n $name delete pods --all; done"
     ));
