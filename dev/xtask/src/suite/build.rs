@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn a_word_builds_only_the_programs_of_its_tests() {
         assert_eq!(arguments_for("ipam"), "--lib --package ipam --test it");
-        assert_eq!(arguments_for("datapath::fastdp::"), "--test cli --test e2e");
+        assert_eq!(arguments_for("interop::life::"), "--test cli --test e2e");
     }
 
     #[test]
