@@ -55,6 +55,7 @@ pub struct ArpProbeResult {
     pub is_confirmed: bool,
 }
 
+/// The steps of a run, as in the diagram of this module.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
     Seek,
@@ -67,15 +68,20 @@ enum Step {
 /// [`Self::poll_timeout`] is `None`.
 #[derive(Debug)]
 pub struct ArpProbe {
+    /// The MAC address of the interface that sends the probes.
     us: MacAddr,
     address: IpAddr,
+    /// The current estimate of the path MTU.
     mtu_bytes: usize,
     step: Step,
     /// Whether the MTU was lowered since the last request.
     is_narrowed: bool,
+    /// The MAC address that replied first, and its shortest round-trip time.
     owner: Option<(MacAddr, Duration)>,
     is_confirmed: bool,
+    /// When the last request was sent.
     asked_at: Instant,
+    /// When the run gives up.
     end: Instant,
     frames: VecDeque<Vec<u8>>,
 }
@@ -95,7 +101,7 @@ impl ArpProbe {
             end: now + TIME_MAX,
             frames: VecDeque::new(),
         };
-        probe.ask(Step::Seek, now);
+        probe.send_request(Step::Seek, now);
         probe
     }
 
@@ -106,7 +112,10 @@ impl ArpProbe {
         };
         let (owner, reported_mtu) = match self.address {
             IpAddr::V4(_) if view.destination() != self.us => return,
-            IpAddr::V4(address) => (read_answer(frame, address), read_complaint(frame, address)),
+            IpAddr::V4(address) => (
+                read_arp_reply(frame, address),
+                read_fragmentation_needed(frame, address),
+            ),
             IpAddr::V6(address) => (
                 ipv6::read_advertisement(view, address),
                 ipv6::read_too_big(view, address),
@@ -127,7 +136,7 @@ impl ArpProbe {
         if now >= self.end {
             self.step = Step::Done;
         } else if self.poll_timeout().is_some_and(|at| at <= now) {
-            self.ask(self.step, now);
+            self.send_request(self.step, now);
         }
     }
 
@@ -159,8 +168,8 @@ impl ArpProbe {
         }
         *quickest = took.min(*quickest);
         match (self.step, self.is_narrowed) {
-            (Step::Seek, _) | (_, true) => self.ask(Step::Narrow, now),
-            (Step::Narrow, false) => self.ask(Step::Confirm, now),
+            (Step::Seek, _) | (_, true) => self.send_request(Step::Narrow, now),
+            (Step::Narrow, false) => self.send_request(Step::Confirm, now),
             (Step::Confirm | Step::Done, false) => {
                 self.is_confirmed = true;
                 self.step = Step::Done;
@@ -168,7 +177,8 @@ impl ArpProbe {
         }
     }
 
-    fn ask(&mut self, step: Step, now: Instant) {
+    /// Enters a step and queues its request.
+    fn send_request(&mut self, step: Step, now: Instant) {
         self.step = step;
         self.asked_at = now;
         self.is_narrowed = false;
@@ -218,18 +228,18 @@ impl ArpProbe {
 }
 
 /// Returns the sender's MAC address if the frame is a reply to an ARP probe for the address.
-fn read_answer(frame: &[u8], address: Ipv4Addr) -> Option<MacAddr> {
+fn read_arp_reply(frame: &[u8], address: Ipv4Addr) -> Option<MacAddr> {
     let arp = frame
         .get(12..)?
         .strip_prefix(&ARP)?
         .strip_prefix(&[REPLY])?;
     let (mac, rest) = arp.split_first_chunk::<6>()?;
-    let is_to_nobody = rest.strip_prefix(&address.octets())?.get(6..10)? == [0; 4];
-    is_to_nobody.then_some(MacAddr(*mac))
+    let has_zero_target_ip = rest.strip_prefix(&address.octets())?.get(6..10)? == [0; 4];
+    has_zero_target_ip.then_some(MacAddr(*mac))
 }
 
 /// Returns the MTU in a "fragmentation needed" error for our packet.
-fn read_complaint(frame: &[u8], address: Ipv4Addr) -> Option<usize> {
+fn read_fragmentation_needed(frame: &[u8], address: Ipv4Addr) -> Option<usize> {
     let packet = EthernetView::new(frame)?.ipv4()?;
     let is_ours = packet.protocol() == protocol::ICMP && packet.destination() == DUMMY_SOURCE;
     let ([3, 4, _, _, _, _, high, low], quoted) = packet.payload().split_first_chunk()? else {

@@ -32,9 +32,10 @@ const ENVELOPE: Envelope = Envelope {
     origin: PeerName::from_u64(1),
     destination: PeerName::from_u64(2),
 };
-const PLACE: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
+/// The address of both ends. Nothing is sent to it.
+const DUMMY_ADDRESS: SocketAddrV4 = SocketAddrV4::new(Ipv4Addr::LOCALHOST, 1);
 const FROM: Endpoint = Endpoint {
-    address: SocketAddr::V4(PLACE),
+    address: SocketAddr::V4(DUMMY_ADDRESS),
     local: None,
 };
 const NOW: Now = Now {
@@ -85,8 +86,8 @@ pub fn wireguard_workload() -> impl FnMut() {
     let tunnel = WireguardTunnel {
         encryptor: Encryptor::Userspace(devices[0].shared_peer(&keys[1]).expect("it is a peer")),
         ends: [(ENVELOPE.origin, 1), (ENVELOPE.destination, 2)],
-        local_ip: *PLACE.ip(),
-        remote: PLACE,
+        local_ip: *DUMMY_ADDRESS.ip(),
+        remote: DUMMY_ADDRESS,
         endpoint: FROM.address,
         inner_mtu_bytes: DATAGRAM_BYTES,
     };

@@ -152,7 +152,7 @@ pub struct Fastdp {
     theirs: Option<Announcement>,
     /// Whether the tunnel is confirmed and has not failed.
     is_live: bool,
-    /// Whether heartbeats count. After a hello only authenticated messages do.
+    /// Whether the peer's heartbeats are accepted. After a Weft peer's hello, only authenticated messages are.
     is_translating: bool,
     /// Whether a heartbeat ever arrived, and whether the peer ever acknowledged one of ours.
     was_heard: bool,
@@ -245,24 +245,26 @@ impl Fastdp {
         self.remote = from.take()?;
         (self.was_heard, self.was_acknowledged) = from.take()?;
         let works = from.take()?;
-        let (can_send, is_released): (bool, bool) = from.take()?;
-        self.is_live = can_send || is_released;
+        let (can_send, is_live_and_not_on_hold): (bool, bool) = from.take()?;
+        self.is_live = can_send || is_live_and_not_on_hold;
 
         Some(SavedPath {
             works,
             has_worked: self.was_acknowledged,
-            is_on_hold: !is_released,
+            is_on_hold: !is_live_and_not_on_hold,
             ..SavedPath::default()
         })
     }
 
-    /// Returns to heartbeats, on a path that may have worked without them.
+    /// Goes back to using heartbeats in place of probes. `has_worked` says that probes have already shown the path to
+    /// work.
     pub(crate) const fn start_translating(&mut self, has_worked: bool) {
         self.was_heard |= has_worked;
         self.was_acknowledged |= has_worked;
         self.is_translating = true;
     }
 
+    /// Ignores the peer's heartbeats from now on.
     pub(crate) const fn stop_translating(&mut self) {
         self.is_translating = false;
     }
@@ -316,7 +318,8 @@ impl Fastdp {
         self.was_heard
     }
 
-    /// Returns the heartbeat that stands for any probe. An acknowledgement does not say which it is for, so all are equal.
+    /// Returns the heartbeat that is sent in place of any probe. An acknowledgement does not identify its heartbeat,
+    /// so all heartbeats are the same.
     pub(crate) const fn heartbeat(&self) -> FastdpProbe {
         FastdpProbe {
             connection_uid: self.config.uid,
@@ -330,7 +333,7 @@ impl Fastdp {
         !self.config.capabilities.contains(Capability::Fastdp)
     }
 
-    /// Follows the peer to this address. Returns whether the tunnel now leads there.
+    /// Changes the tunnel's remote IP address, unless the tunnel uses IPsec. Returns whether it now has this address.
     pub(crate) fn move_to(&mut self, address: SocketAddr) -> bool {
         let ip = canonical(address).ip();
         // Security associations are between two addresses.
@@ -391,12 +394,14 @@ impl Fastdp {
         self.outputs
             .push_back(TunnelOutput::Heard { is_heartbeat: true });
         if self.lacks_acks() && self.was_acknowledged {
-            // Its one acknowledgement stands for as long as it is heard.
+            // Weave Net acknowledges only the first heartbeat, so each of its own heartbeats counts as an
+            // acknowledgement.
             self.report_acknowledgement();
         }
     }
 
-    /// An older Weft peer adds one and the number of a loss probe to the connection UID.
+    /// Acknowledges a loss probe. An older Weft peer sends it as a heartbeat whose connection UID is increased by one
+    /// plus the probe's number.
     fn answer_loss_probe(&mut self, connection_uid: u64) {
         let id = u8::try_from(connection_uid.wrapping_sub(self.config.uid).wrapping_sub(1));
         if let Some(id) = id

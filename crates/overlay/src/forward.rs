@@ -121,10 +121,10 @@ impl MarkSettings {
 pub struct TableCompiler {
     /// The neighbours of the newest table, each with its tunnel once it needs one.
     tunnels: HashMap<LinkId, Option<LinkState>>,
-    /// The tunnels of replaced links, by the link that still accepts their datagrams.
+    /// The sleeve tunnels of replaced links. The key is the new link, which still accepts the old tunnel's datagrams.
     predecessors: Arc<HashMap<LinkId, Arc<SleeveTunnel>>>,
-    /// The highest neighbour serial so far. A neighbour that is not above it and not live was removed earlier, and
-    /// recreating its tunnel would reuse nonces under the same key.
+    /// The highest neighbour serial so far. A neighbour whose serial is not higher and that is not in `tunnels` was
+    /// removed earlier. Recreating its tunnel would reuse nonces under the same key.
     newest: u64,
     /// The FIB of the newest table, reused while the routes and the set of neighbours are unchanged.
     fib: Option<CachedFib>,
@@ -134,6 +134,7 @@ pub struct TableCompiler {
 /// The state of a link that survives from one compiled table to the next.
 type LinkState = (Arc<SleeveTunnel>, Arc<LinkCounters>);
 
+/// A FIB with the inputs from which it was built.
 struct CachedFib {
     us: PeerName,
     routes: Arc<Routes>,
@@ -306,6 +307,7 @@ impl TableCompiler {
     }
 }
 
+/// Builds the compiled entry for one tunnel to a neighbour.
 fn hop(
     neighbour: &Neighbour,
     params: &SleeveParams,
@@ -383,12 +385,14 @@ fn wireguard_hop(
 
     let mut hop = hop(neighbour, &path, Tunnel::Wireguard(tunnel), link_counters);
     hop.is_flooded_by_ebpf = hop.is_chosen && params.uses_ebpf;
-    // On a narrow path the threads relay by themselves, because the programs would return long frames to them.
+    // If the path MTU is below the bridge's, the threads relay frames themselves: the eBPF programs would only punt
+    // the long ones back.
     hop.is_chosen &= !params.uses_ebpf || params.is_narrow;
     hop
 }
 
-/// Chains the hops of one neighbour. Sleeve, which is given first, follows the chosen one.
+/// Links the tunnels to one neighbour into a list that begins with the one that carries traffic. The others keep their
+/// order, so sleeve comes next.
 fn chosen_first(mut hops: [Option<Hop<Framings>>; 3]) -> Option<Hop<Framings>> {
     let carries_traffic = |hop: &Hop<Framings>| hop.is_chosen || hop.is_flooded_by_ebpf;
     hops.sort_by_key(|hop| !hop.as_ref().is_some_and(carries_traffic));

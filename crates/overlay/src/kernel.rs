@@ -90,11 +90,12 @@ impl KernelTable {
     pub fn new(table: &ForwardingTable) -> Self {
         let routes = &table.routes;
         let short_ids = routes.short_ids_by_name();
-        let inside = |neighbour: &Neighbour| inside(&short_ids, table.us, neighbour);
-        let way_by = |hop: &PeerName| {
+        let wireguard_endpoint =
+            |neighbour: &Neighbour| wireguard_endpoint(&short_ids, table.us, neighbour);
+        let next_hop_via = |hop: &PeerName| {
             let neighbour = table.neighbours.get(hop);
             neighbour.map_or(KernelNextHop::Unreachable, |neighbour| {
-                next_hop_to(neighbour, inside(neighbour))
+                next_hop_to(neighbour, wireguard_endpoint(neighbour))
             })
         };
 
@@ -105,7 +106,7 @@ impl KernelTable {
             let way = match routes
                 .unicast
                 .get(peer)
-                .map_or(KernelNextHop::Unreachable, way_by)
+                .map_or(KernelNextHop::Unreachable, next_hop_via)
             {
                 KernelNextHop::Kernel(_) if short_id.is_none() => KernelNextHop::Userspace,
                 way @ (KernelNextHop::Unreachable
@@ -123,7 +124,9 @@ impl KernelTable {
         let peers = all.map(known).collect();
 
         let floods = routes.broadcast.iter().map(|(origin, hops)| {
-            let ways = hops.iter().map(|hop| (short_ids.get(hop), way_by(hop)));
+            let ways = hops
+                .iter()
+                .map(|hop| (short_ids.get(hop), next_hop_via(hop)));
             (*origin, flood(short_ids.contains_key(origin), ways))
         });
 
@@ -137,7 +140,7 @@ impl KernelTable {
                 .map(|params| params.remote_address.ip());
             let addresses = outside
                 .into_iter()
-                .chain(inside(neighbour).map(|way| way.to));
+                .chain(wireguard_endpoint(neighbour).map(|way| way.to));
             addresses.map(|ip| (ip, *peer))
         });
 
@@ -153,7 +156,7 @@ impl KernelTable {
 }
 
 /// Returns how a neighbour itself is reached.
-fn next_hop_to(neighbour: &Neighbour, inside: Option<VxlanEndpoint>) -> KernelNextHop {
+fn next_hop_to(neighbour: &Neighbour, wireguard_endpoint: Option<VxlanEndpoint>) -> KernelNextHop {
     match neighbour.active_tunnel().map(|params| &**params) {
         None => KernelNextHop::Unreachable,
         Some(TunnelParams::Fastdp(params)) => KernelNextHop::Kernel(VxlanEndpoint {
@@ -163,7 +166,7 @@ fn next_hop_to(neighbour: &Neighbour, inside: Option<VxlanEndpoint>) -> KernelNe
             mtu_bytes: None,
         }),
         Some(TunnelParams::Wireguard(params)) if params.uses_ebpf => {
-            inside.map_or(KernelNextHop::Userspace, KernelNextHop::Kernel)
+            wireguard_endpoint.map_or(KernelNextHop::Userspace, KernelNextHop::Kernel)
         }
         Some(TunnelParams::Sleeve(_) | TunnelParams::Wireguard(_) | TunnelParams::Tcp(_)) => {
             KernelNextHop::Userspace
@@ -171,8 +174,8 @@ fn next_hop_to(neighbour: &Neighbour, inside: Option<VxlanEndpoint>) -> KernelNe
     }
 }
 
-/// Returns the way to a neighbour inside kernel WireGuard, if there is one.
-fn inside(
+/// Returns a neighbour's VXLAN endpoint inside the kernel WireGuard tunnel, if there is such a tunnel.
+fn wireguard_endpoint(
     short_ids: &BTreeMap<PeerName, u16>,
     us: PeerName,
     neighbour: &Neighbour,
@@ -189,8 +192,9 @@ fn inside(
     pairing.is_kernel.then_some(way)
 }
 
+/// Builds one origin's flood list from the short id and next hop of each neighbour that gets a copy.
 fn flood<'i>(
-    is_numbered: bool,
+    origin_has_short_id: bool,
     hops: impl Iterator<Item = (Option<&'i u16>, KernelNextHop)>,
 ) -> FloodList {
     let mut copies = Vec::new();
@@ -205,7 +209,7 @@ fn flood<'i>(
         }
     }
 
-    if !copies.is_empty() && (!is_numbered || copies.len() > COPIES_MAX) {
+    if !copies.is_empty() && (!origin_has_short_id || copies.len() > COPIES_MAX) {
         copies.clear();
         rest = FloodRemainder::All;
     }

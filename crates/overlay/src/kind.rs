@@ -179,7 +179,7 @@ impl TunnelParams {
         }
     }
 
-    /// Returns the marks of the outer header that the path mistreats.
+    /// Returns which fields of the outer header (ECN, or the TTL that encodes a lane) the path mishandles.
     pub fn mark_faults(&self) -> MarkFaults {
         match self {
             Self::Sleeve(params) | Self::Wireguard(WireguardParams { path: params, .. }) => {
@@ -277,11 +277,11 @@ pub struct ProbeRequest {
 /// The fields of a probe's outer header that differ from the tunnel's.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct ProbeRoute {
-    /// The destination. Only sleeve has others.
+    /// A destination other than the tunnel's. Only sleeve probes use this.
     pub to: Option<SocketAddr>,
-    /// The source address, or `Some(None)` for that of the current route. Only sleeve has others.
+    /// The source address, or `Some(None)` to let the kernel's route choose it. Only sleeve probes use this.
     pub from: Option<Option<IpAddr>>,
-    /// The lane whose TTL it has.
+    /// The [lane](crate::frame::lanes) (receive queue) to probe, which sets the outer TTL.
     pub lane: Option<Lane>,
 }
 

@@ -27,9 +27,9 @@ const INVESTIGATION_INTERVAL: Duration = Duration::from_millis(100);
 /// An investigation has this many periods of this length. A verdict needs loss in all, so a short outage gets none.
 const PERIODS: u8 = 3;
 const PERIOD: Duration = Duration::from_secs(5);
-/// While an investigation sends large probes, one in so many is small, for comparison.
+/// While an investigation sends large probes, one round in this many uses small probes, for comparison.
 const REFERENCE_ROUNDS: u32 = 3;
-/// A link is unstable if all its tunnels have failed so often within [`UNSTABLE_TIME`].
+/// A link is unstable if all its tunnels have failed together this many times within [`UNSTABLE_TIME`].
 pub const UNSTABLE_FAILURES: usize = 3;
 /// How long a failure of all tunnels of a link is remembered.
 pub const UNSTABLE_TIME: Duration = Duration::from_mins(2);
@@ -70,6 +70,7 @@ pub(crate) struct LossProbe {
     pub(crate) is_large: bool,
 }
 
+/// A phase of frequent probing of all tunnels, which ends with a verdict on the loss of each.
 #[derive(Debug)]
 struct Investigation {
     period_ends_at: Instant,
@@ -83,15 +84,19 @@ pub(crate) struct LossWatch {
     /// The sleeve tunnel, if its results stand in for a fast datapath that gets no replies.
     substitute: Option<usize>,
     load: Load,
+    /// When the next round of probes is due.
     probe_at: Option<Instant>,
+    /// The number of probes that remain in a measurement on demand.
     train_left: u8,
     rounds: u32,
-    /// When the last tunnel failed, the last few times.
+    /// The most recent times at which no tunnel worked any more.
     failures: VecDeque<Instant>,
     investigation: Option<Investigation>,
     /// When the next investigation begins, if there is a reason for one.
     investigate_at: Option<Instant>,
+    /// The earliest time for the next investigation.
     rest_until: Option<Instant>,
+    /// The time of the last call to `handle_timeout`.
     now: Option<Instant>,
 }
 
@@ -148,12 +153,12 @@ impl LossWatch {
             self.meters = previous.meters;
             self.failures = previous.failures;
             if !self.is_settled() {
-                self.suspect(now);
+                self.schedule_investigation(now);
             }
         }
     }
 
-    /// Returns whether the link sends so much that large probes add little.
+    /// Returns whether the link sends so much that large probes add little to its load.
     pub(crate) fn is_bulk(&self, now: Instant) -> bool {
         self.load.is_bulk(now)
     }
@@ -163,10 +168,10 @@ impl LossWatch {
         self.load.record(bytes, now);
     }
 
-    /// Records the fate of a probe.
+    /// Records whether a probe arrived or was lost.
     pub(crate) fn handle_sample(&mut self, tunnel: usize, sample: Sample, now: Instant) {
         if self.meters[tunnel].record(sample, now) {
-            self.suspect(now);
+            self.schedule_investigation(now);
         }
     }
 
@@ -178,7 +183,7 @@ impl LossWatch {
     /// Records the round-trip time of a probe.
     pub(crate) fn handle_rtt(&mut self, tunnel: usize, rtt: Duration, now: Instant) {
         if self.meters[tunnel].record_rtt(rtt, self.load.is_steady(now), now) {
-            self.suspect(now);
+            self.schedule_investigation(now);
         }
     }
 
@@ -188,7 +193,7 @@ impl LossWatch {
     }
 
     /// Schedules an investigation, unless one is running.
-    fn suspect(&mut self, now: Instant) {
+    fn schedule_investigation(&mut self, now: Instant) {
         if self.investigation.is_none() {
             let at = self.rest_until.map_or(now, |at| at.max(now));
             self.investigate_at.get_or_insert(at);
@@ -233,7 +238,7 @@ impl LossWatch {
         }
         self.schedule_probe(now);
 
-        let routine = [active, active.map(|tunnel| self.witness(tunnel))];
+        let routine = [active, active.map(|tunnel| self.measured_tunnel(tunnel))];
         let is_due =
             |tunnel: &&usize| self.investigation.is_some() || routine.contains(&Some(**tunnel));
         let tunnels = Vec::from_iter(usable.iter().filter(is_due).copied());
@@ -257,12 +262,12 @@ impl LossWatch {
 
     /// Returns whether a tunnel keeps losing so much that a clean one should replace it.
     pub(crate) fn is_avoided(&self, tunnel: usize) -> bool {
-        self.meters[self.witness(tunnel)].is_avoided()
+        self.meters[self.measured_tunnel(tunnel)].is_avoided()
     }
 
     /// Returns whether a tunnel may replace an avoided one. One that is in use already stays unless it is lossy too.
     pub(crate) fn may_replace(&self, tunnel: usize, is_active: bool) -> bool {
-        let meter = &self.meters[self.witness(tunnel)];
+        let meter = &self.meters[self.measured_tunnel(tunnel)];
         let is_good = match meter.quality() {
             PathQuality::Clean => meter.has_verdict(),
             PathQuality::Full => is_active,
@@ -273,7 +278,7 @@ impl LossWatch {
 
     /// Describes the link. `preferred` is the tunnel that would be in use if none lost packets.
     pub(crate) fn status(&self, preferred: usize, active: usize) -> LinkLoss {
-        let meter_for = |tunnel| &self.meters[self.witness(tunnel)];
+        let meter_for = |tunnel| &self.meters[self.measured_tunnel(tunnel)];
         let since = meter_for(preferred).avoided_since();
         let summary = meter_for(preferred).summary().filter(|_| since.is_some());
         let has_waited = since.is_some_and(|since| self.now >= Some(since + RELAY_AFTER));
@@ -296,7 +301,7 @@ impl LossWatch {
     }
 
     /// Returns the tunnel whose measurements apply to this one.
-    fn witness(&self, tunnel: usize) -> usize {
+    fn measured_tunnel(&self, tunnel: usize) -> usize {
         let is_fastdp = self.meters[tunnel].kind() == Kind::Fastdp;
         self.substitute.filter(|_| is_fastdp).unwrap_or(tunnel)
     }
@@ -313,6 +318,7 @@ impl LossWatch {
         self.probe_at = Some(self.probe_at.map_or(at, |planned| planned.min(at)));
     }
 
+    /// Starts an investigation that is due, or ends the current period of the running one.
     fn advance_investigation(&mut self, is_sending: bool, now: Instant) {
         let Some(investigation) = &mut self.investigation else {
             if self.investigate_at.take_if(|at| *at <= now).is_some() {
@@ -352,10 +358,11 @@ impl LossWatch {
         self.investigation = None;
         self.rest_until = Some(now + rest);
         if !self.is_settled() {
-            self.suspect(now);
+            self.schedule_investigation(now);
         }
     }
 
+    /// Returns whether all tunnels are clean, and none is avoided or undecided.
     fn is_settled(&self) -> bool {
         let is_fine = |meter: &LossMeter| {
             meter.quality() == PathQuality::Clean && !meter.is_avoided() && !meter.is_undecided()

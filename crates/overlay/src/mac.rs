@@ -20,7 +20,8 @@ pub const REFRESH_MILLIS: u64 = 60_000;
 /// its peer, before the address counts as moved to this host. A looped frame would have arrived from that peer just
 /// before.
 pub const CLAIM_MILLIS: u64 = 2000;
-/// Claims are at least this far apart, in milliseconds, however fast a loop turns.
+/// How long after its last refresh an entry can first be claimed, which starts the timer of [`CLAIM_MILLIS`]. This
+/// rate-limits claims during a forwarding loop.
 const CLAIM_PAUSE_MILLIS: u64 = 1000;
 /// An [announcement](is_announcement) moves an address at once, unless its current peer announced it within this many
 /// milliseconds, in which case it may be a looped copy.
@@ -89,11 +90,11 @@ pub struct MacEntry {
 struct MacRecord {
     peer: PeerName,
     seen_millis: u64,
-    /// When the address moved there from another peer.
+    /// When the address moved to `peer` from another peer.
     moved_millis: Option<u64>,
-    /// When it was last announced there.
+    /// When `peer` last [announced](is_announcement) the address.
     announced_millis: Option<u64>,
-    /// Since when the address has been seen elsewhere while this peer is silent.
+    /// Since when the address has been seen on the local bridge while no frame from it came from `peer`.
     claimed_millis: Option<u64>,
 }
 
@@ -106,7 +107,7 @@ impl MacRecord {
     }
 }
 
-/// Returns whether something happened less than so long ago.
+/// Returns whether `at_millis` is less than `millis` ago.
 fn is_within(millis: u64, at_millis: Option<u64>, now_millis: u64) -> bool {
     at_millis.is_some_and(|at| now_millis.saturating_sub(at) < millis)
 }

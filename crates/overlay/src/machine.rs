@@ -20,7 +20,7 @@ use crate::tcp::Tcp;
 use crate::tunnel::{TunnelConfig, TunnelOutput, Unusable};
 use crate::wireguard::{self, Wireguard};
 
-/// For how long an encrypted path that was lost has to work before it carries again.
+/// For how long an encrypted path that was lost has to work before it carries traffic again (the hold-down time).
 const PROBATION: Duration = Duration::from_secs(10);
 
 /// The order of preference among the tunnels of one connection.
@@ -55,7 +55,7 @@ impl Ranking {
         }
         Self {
             kinds,
-            // The keys of IPsec live as long as the link.
+            // IPsec is only a standby, because its keys are never renewed while the link lasts.
             reserve: Some(Kind::Fastdp),
             hold_down: Some(PROBATION),
         }
@@ -144,7 +144,8 @@ impl TunnelStateMachine {
         sleeves.map(|(sleeve, old)| sleeve.inherit(old)).is_some()
     }
 
-    /// Starts to speak as an older peer expects, on a path that may have worked before.
+    /// Switches to the heartbeats and MTU tests that Weave Net and older Weft releases understand. `has_worked` says
+    /// that probes have already shown the path to work.
     pub(crate) fn start_translating(&mut self, has_worked: bool, now: Instant) {
         if let Self::Fastdp(fastdp) = self {
             fastdp.start_translating(has_worked);
@@ -153,7 +154,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// Ends heartbeats, because the peer has said hello.
+    /// Stops heartbeats, because the peer's hello shows that it understands Weft's probe messages.
     pub(crate) fn stop_translating(&mut self) {
         if let Self::Fastdp(fastdp) = self {
             fastdp.stop_translating();
@@ -254,7 +255,7 @@ impl TunnelStateMachine {
         }
     }
 
-    /// Follows the peer to this address, if the tunnel can.
+    /// Changes the tunnel's remote address, if this kind of tunnel allows it.
     pub(crate) fn move_to(&mut self, address: SocketAddr) {
         if let Self::Fastdp(fastdp) = self {
             fastdp.move_to(address);
@@ -281,7 +282,7 @@ impl TunnelStateMachine {
             Self::Sleeve(sleeve) => sleeve.rekey(protection.clone()),
             Self::Wireguard(wireguard) => wireguard.prober.rekey(protection.clone()),
             Self::Tcp(tcp) => tcp.rekey(protection.clone()),
-            // The keys of IPsec stay.
+            // IPsec keys are not renewed.
             Self::Fastdp(_) => {}
         }
     }

@@ -1,5 +1,6 @@
-//! Negotiates the encrypted path between two Weft peers. Each end sends an offer, and both compute the same result:
-//! which path carries traffic, and how their WireGuard interfaces are paired (docs/internals/datapath.md).
+//! Negotiates the encrypted path between two Weft peers. Each end sends an *offer* in the handshake (its preference,
+//! cipher costs and WireGuard interface), and both compute the same result: which path carries traffic, and how their
+//! WireGuard interfaces are paired (docs/internals/datapath.md).
 //!
 //! An offer is one word of the `Weft` feature. Extra trailing fields are reserved for later versions.
 //!
@@ -63,7 +64,7 @@ pub struct InvalidTunnelRange;
 impl TunnelRange {
     /// The default range. It is link-local, and avoids the addresses that clouds and cluster software use.
     pub const DEFAULT: Self = Self(Ipv4Addr::new(169, 254, 208, 0));
-    /// What twelve bits of a short id leave.
+    /// The prefix length, which leaves 12 host bits for a short id.
     const PREFIX_BITS: u8 = 20;
 
     /// Returns the tunnel address of the peer with this short id.
@@ -95,8 +96,8 @@ impl FromStr for TunnelRange {
             return Err(InvalidTunnelRange);
         };
         let is_unicast = !matches!(first.octets()[0], 0 | 127 | 224..);
-        let is_whole = cidr.prefix_len() == Self::PREFIX_BITS && cidr == cidr.network();
-        (is_unicast && is_whole)
+        let is_aligned_slash_20 = cidr.prefix_len() == Self::PREFIX_BITS && cidr == cidr.network();
+        (is_unicast && is_aligned_slash_20)
             .then_some(Self(first))
             .ok_or(InvalidTunnelRange)
     }
@@ -247,6 +248,8 @@ impl PathOffer {
         }
     }
 
+    /// Returns the WireGuard parameters for the two ends, or `None` if one has no interface or two kernels have
+    /// different tunnel ranges.
     fn pairing(&self, theirs: &Self, outbound: bool) -> Option<WireguardPairing> {
         let here = self.interface?;
         let there = theirs.interface?;

@@ -54,11 +54,12 @@ pub struct ConnectionParams {
     pub key: Option<Arc<SessionKey>>,
     /// This host's peer name, from which IPsec keys derive; `None` if the connection may not use IPsec.
     pub ipsec_as: Option<PeerName>,
-    /// Whether the tunnels may follow the peer to another IP address. They may not if the address made them unencrypted.
+    /// Whether the tunnels may follow the peer to another IP address. False if the connection is unencrypted only
+    /// because its address is in a trusted subnet.
     pub may_move: bool,
     /// The capabilities that the peer announced and this version knows.
     pub capabilities: Capabilities,
-    /// The peer's offer of encrypted paths.
+    /// The encrypted tunnels that the peer supports and prefers, from its handshake.
     pub offer: Option<PathOffer>,
     /// The names of the tunnel kinds that the peer announced; `None` if it announced no list, in which case only sleeve
     /// is used (compatibility mode).
@@ -123,15 +124,16 @@ pub enum OverlayOutput {
         /// The reason.
         error: SelectorError,
     },
-    /// The connection's tunnels are now probed without its link, or no longer. Its capabilities do not tell, because a
-    /// link keeps them across an upgrade.
+    /// Probing of the tunnels has stopped or started depending on the TCP link. The capabilities do not show this,
+    /// because a link keeps them across an upgrade.
     Independent {
         /// The connection.
         link: LinkId,
-        /// Whether they are.
+        /// Whether probes and replies now travel only through the tunnels.
         is_independent: bool,
     },
-    /// The link's TCP connection has stopped working while a tunnel works, so dial the peer again. It is repeated.
+    /// The link's TCP connection has stopped working while a tunnel works, so dial the peer again. This output repeats
+    /// until the link is replaced.
     ReplaceLink {
         /// The connection.
         link: LinkId,
@@ -190,7 +192,7 @@ struct Connection {
     serial: u64,
     remote: PeerName,
     selector: PathSelector,
-    /// Between Weft peers that encrypt.
+    /// The key renewal, which exists only on encrypted connections between Weft peers.
     renewal: Option<Renewal>,
     /// The key, if there is one that is not renewed.
     key: Option<Arc<SessionKey>>,
@@ -218,16 +220,18 @@ pub struct Overlay {
     local: LocalConfig,
     keying: RenewalSettings,
     connections: BTreeMap<LinkId, Connection>,
+    /// The newest connection to each peer.
     registered: BTreeMap<PeerName, LinkId>,
-    /// What ended connections have found out about loss, by peer, oldest first. Heavy loss also ends connections.
+    /// The loss measurements of closed connections, by peer, oldest first. Heavy loss can close a connection, and the
+    /// next one to that peer should not have to measure it again.
     loss_findings: VecDeque<(PeerName, Instant, LossWatch)>,
-    /// The connections that avoid a tunnel.
+    /// The connections that avoid a tunnel because it loses packets.
     lossy: BTreeSet<LinkId>,
     /// How many connections were ever registered.
     serials: u64,
     /// The next timer of each connection, with its name.
     timetable: BTreeSet<(Instant, &'static str, LinkId)>,
-    /// Set with the first connection.
+    /// The common clock of idle probes. It starts with the first connection.
     ticks: Option<Ticks>,
     host: HostLoad,
     outputs: VecDeque<OverlayOutput>,
@@ -378,7 +382,7 @@ impl Overlay {
         let ticks = *self.ticks.get_or_insert_with(|| Ticks::new(now));
         let their_kinds = params.overlays.as_deref();
         let their_kinds = their_kinds.filter(|_| !self.kinds.is_empty());
-        // Nobody can dial the router port behind a simultaneous open.
+        // On a link made by NAT hole punching, the peer's router port cannot be dialled for a second connection.
         let has_tcp = common.contains(Capability::TcpTunnel)
             && their_kinds.is_some()
             && params.punched_port.is_none();
@@ -580,8 +584,8 @@ impl Overlay {
         }
     }
 
-    /// Returns all connections to the older probes, which any next process knows. If none takes over, they leave those
-    /// again after a few seconds.
+    /// Switches all connections back to Weave Net's heartbeats, which every release understands. If no new process
+    /// takes over, they return to Weft's probes after a few seconds.
     pub fn prepare_handover(&mut self, now: Instant) {
         for link in Vec::from_iter(self.connections.keys().copied()) {
             let connection = self.connections.get_mut(&link).expect("collected just now");
@@ -600,7 +604,7 @@ impl Overlay {
 
     /// Runs the timers that have expired.
     pub fn handle_timeout(&mut self, now: Instant) {
-        self.check_punctuality(now);
+        self.record_timer_lateness(now);
         let due = self.timetable.iter().take_while(|(at, ..)| *at <= now);
         let due: BTreeSet<LinkId> = due.map(|(_, _, link)| *link).collect();
         for link in due {
@@ -668,14 +672,15 @@ impl Overlay {
             .collect()
     }
 
-    fn check_punctuality(&mut self, now: Instant) {
+    /// Records how late the earliest timer is, to detect a host that is short of CPU time.
+    fn record_timer_lateness(&mut self, now: Instant) {
         let due = self.poll_timeout().map(|(at, _)| at);
         self.host.observe(due, now);
     }
 
     /// Converts the outputs of a connection's selector and key renewal, and schedules its next timer.
     fn drain(&mut self, link: LinkId, now: Instant) {
-        self.check_punctuality(now);
+        self.record_timer_lateness(now);
         let registered = self.is_registered(link);
         let Some(connection) = self.connections.get_mut(&link) else {
             return;
@@ -749,7 +754,7 @@ impl Overlay {
             .into_iter()
             .chain(renewal_timer)
             .min()
-            // A timer that is set for the past is not one that was handled late.
+            // Move a timer that is already due to now, or it would look as if the host had run it late.
             .map(|(at, timer)| (at.max(now), timer));
 
         let before = std::mem::replace(&mut connection.due, due);
@@ -783,9 +788,9 @@ impl Connection {
 
     fn status(&self, link: LinkId) -> TunnelStatus {
         let carrier = self.selector.active_tunnel();
-        let is_fixed =
+        let has_fixed_key =
             |params: &TunnelParams| matches!(params.protection(), Protection::Sealed(..));
-        let is_fixed = carrier.as_ref().is_some_and(is_fixed);
+        let has_fixed_key = carrier.as_ref().is_some_and(has_fixed_key);
         TunnelStatus {
             link,
             remote: self.remote,
@@ -794,7 +799,7 @@ impl Connection {
             keys: self
                 .renewal
                 .as_ref()
-                .filter(|_| !is_fixed)
+                .filter(|_| !has_fixed_key)
                 .map(Renewal::status),
             paths: self.paths,
             mtu_bytes: carrier.as_ref().map_or(0, TunnelParams::mtu_bytes),

@@ -29,7 +29,8 @@ use host_load::{HostLoad, LATE_THRESHOLD, LATENESS_MEMORY};
 use limits::{Finding, Limits};
 use rtt::Rtt;
 
-/// After this long without a sign of the peer, a path is put on hold.
+/// After this long without hearing the peer, a path is put *on hold*: it cannot be selected, and is probed only
+/// rarely.
 pub const HOLD_TIMEOUT: Duration = Duration::from_secs(60);
 /// The intervals between routine probes. That of a standby path keeps a NAT mapping of 15 s alive.
 const STANDBY_INTERVAL: Duration = Duration::from_secs(10);
@@ -37,7 +38,8 @@ const SENDING_INTERVAL: Duration = Duration::from_millis(2500);
 const BULK_INTERVAL: Duration = Duration::from_millis(500);
 /// For how long after an overdue reply any traffic gets the interval of bulk traffic, so that lasting loss shows soon.
 const ALERT_TIME: Duration = Duration::from_secs(5);
-/// For an older peer, which answers over TCP: the interval while frames are sent, and the least wait for an answer.
+/// For an older peer, which acknowledges over TCP: the probe interval while frames are sent, and the shortest reply
+/// timeout.
 const TRANSLATED_INTERVAL: Duration = Duration::from_secs(1);
 /// The least wait for a reply on a path without frames. No traffic is at stake, and a busy peer must not cause checks.
 const IDLE_REPLY_TIMEOUT: Duration = Duration::from_millis(500);
@@ -53,12 +55,12 @@ pub(crate) struct PathConfig {
     pub(crate) is_outbound: bool,
     pub(crate) bridge_mtu_bytes: usize,
     pub(crate) ticks: Ticks,
-    /// Whether the peer keeps idle tunnels quiet.
+    /// Whether the peer has the `quiet` capability: idle tunnels get short probes and no full-size ones.
     pub(crate) is_quiet: bool,
-    /// Whether the tunnel's datagrams may have the TTL of a lane.
+    /// Whether the tunnel's datagrams may use the TTL to select a [lane](crate::frame::lanes) (receive queue).
     pub(crate) has_lanes: bool,
     /// Whether the peer answers only the first probe, as Weave Net does on the fast datapath.
-    pub(crate) is_mute: bool,
+    pub(crate) acks_only_once: bool,
 }
 
 /// What an estimator must know of its link and host.
@@ -68,9 +70,10 @@ pub(crate) struct Context<'a> {
     pub(crate) activity: &'a Activity,
     /// Whether the link's frames depend on this path.
     pub(crate) is_in_use: bool,
-    /// Whether the link sends so much that large probes add little.
+    /// Whether the link sends so much that large probes add little to its load.
     pub(crate) is_bulk: bool,
-    /// Whether the peer knows only the older probes, so that there are no witnesses.
+    /// Whether the peer knows only Weave Net's heartbeats and MTU tests. Its other tunnels and its TCP link then
+    /// cannot be probed as witnesses (see [`health`]).
     pub(crate) is_translated: bool,
 }
 
@@ -109,10 +112,12 @@ pub(crate) struct Path {
     blocked: Option<Direction>,
     /// When the path is put on hold; `None` while it is, and before it is started.
     hold_at: Option<Instant>,
-    /// The host's lateness when the timers were last set.
+    /// How late this host's timers were running at the last [`Self::advance`].
     lateness: Duration,
-    /// Whether the host was short of CPU time then. Replies may be waiting in its own queues.
+    /// Whether the host was short of CPU time at the last [`Self::advance`]. Replies may then be waiting in its own
+    /// queues.
     is_host_busy: bool,
+    /// When [`Self::advance`] must next be called.
     due: Option<Instant>,
 }
 
@@ -226,29 +231,29 @@ impl Path {
         Probe::of_size(self.limits.mtu.probe_bytes())
     }
 
-    /// Returns a sample of the path's loss. A queue that counts bytes lets small probes pass, so bulk traffic needs large
-    /// ones.
+    /// Returns a probe that measures the path's loss. A full queue that counts bytes lets small probes pass, so bulk
+    /// traffic needs large ones.
     pub(crate) fn sample(&self, is_large: bool) -> Probe {
         let is_large = is_large && self.config.kind != Kind::Tcp;
         let packet_bytes = self.limits.mtu.bytes.min(BULK_SAMPLE_BYTES_MAX);
         Probe::sized(Purpose::Sample, if is_large { packet_bytes } else { 0 })
     }
 
-    /// Probes the path because another check, of this host or of the peer, has doubts about the link.
-    pub(crate) fn testify(&mut self, now: Instant) {
-        if self.is_running && !self.config.is_mute {
-            self.health.testify(now);
+    /// Probes this path now, because this host or the peer suspects that another part of the link has failed.
+    pub(crate) fn probe_as_witness(&mut self, now: Instant) {
+        if self.is_running && !self.config.acks_only_once {
+            self.health.probe_as_witness(now);
         }
     }
 
     /// Starts a running check afresh, because its probes so far could not have been answered.
     pub(crate) fn retry(&mut self, now: Instant) {
-        if self.is_running && (self.health.is_checking() || !self.config.is_mute) {
+        if self.is_running && (self.health.is_checking() || !self.config.acks_only_once) {
             self.health.restart_check(now);
         }
     }
 
-    /// Records that the path has other addresses now. Another overhead means that the MTU is found anew.
+    /// Records that the path has other addresses now. If the overhead has changed, MTU discovery restarts.
     pub(crate) fn handle_move(&mut self, overhead: Overhead, now: Instant) {
         if overhead != self.limits.mtu.overhead {
             self.limits = Limits::new(self.config, overhead);
@@ -272,8 +277,8 @@ impl Path {
         self.limits.handle_batch_refused(now);
     }
 
-    /// Records that something from the peer has arrived through the tunnel. `ends_hold` says whether it belongs to this
-    /// connection for sure.
+    /// Records that something from the peer has arrived through the tunnel. `ends_hold` says that it certainly belongs
+    /// to this connection, so that it restarts [`HOLD_TIMEOUT`].
     pub(crate) fn handle_heard(&mut self, ends_hold: bool, now: Instant) {
         self.liveness.heard_at = Some(now);
         if ends_hold && self.is_running {
@@ -306,18 +311,18 @@ impl Path {
     pub(crate) fn handle_reply(&mut self, reply: Reply, now: Instant) {
         let is_full_size = reply.purpose == self.full_size_probe().purpose;
         self.liveness.acked_at = Some(now);
-        if reply.is_timed && !self.config.is_mute {
+        if reply.is_timed && !self.config.acks_only_once {
             self.record_round_trip(reply, is_full_size, now);
         }
 
         if self.works() || is_full_size || self.config.kind != Kind::Fastdp {
             self.health
-                .handle_reply(reply.is_urgent || self.config.is_mute, now);
+                .handle_reply(reply.is_urgent || self.config.acks_only_once, now);
             self.probed_at.get_or_insert(now);
         }
     }
 
-    /// Records that a witness has replied to a probe that was sent at `sent_at`.
+    /// Records that a witness (another tunnel, or the TCP link) has replied to a probe that was sent at `sent_at`.
     pub(crate) fn handle_witness(
         &mut self,
         sent_at: Instant,
@@ -356,7 +361,8 @@ impl Path {
         self.due
     }
 
-    /// Adds the probes that are due, and returns whether the witnesses are to be asked.
+    /// Adds the probes that are due, and returns whether the link's other tunnels and its TCP connection must be
+    /// probed too.
     pub(crate) fn advance(&mut self, context: &mut Context<'_>, probes: &mut Vec<Probe>) -> bool {
         if !self.is_running {
             return false;
@@ -369,7 +375,7 @@ impl Path {
         let is_settled = self.works() && !self.health.is_checking();
         let has_trials = match self.config.kind {
             Kind::Sleeve | Kind::Wireguard => true,
-            // Every heartbeat is of full size, so there is no control.
+            // A trial needs small control probes for comparison, and an older peer's heartbeats are all full-size.
             Kind::Fastdp => !context.is_translated,
             Kind::Tcp => false,
         };
@@ -383,12 +389,13 @@ impl Path {
         let timing = self.timing(context);
         let step = self.health.advance(timing, now);
         if step.is_some() {
-            // It postpones no sample, or a lossy path with frequent checks would never be measured.
+            // A check does not postpone the routine loss sample. Otherwise a lossy path, which is checked often, would
+            // never be measured.
             probes.push(self.check_probe());
         } else if !self.health.is_checking() && self.routine_at(context) <= now {
             probes.push(self.sample(context.is_in_use && context.is_bulk));
             self.probed_at = Some(now);
-            if !self.config.is_mute {
+            if !self.config.acks_only_once {
                 self.health.await_reply(now);
             }
         }
@@ -423,7 +430,8 @@ impl Path {
         }
 
         if let Some(at) = self.hold_at.take_if(|at| *at <= now) {
-            // Only if this very timer is late, so that a daemon that is always late still drops a dead path.
+            // If this timer itself ran late, the peer's datagrams may still be in our queues, so wait a little longer.
+            // Other late timers do not count, or a daemon that is always late would never drop a dead path.
             if now > at + LATE_THRESHOLD {
                 self.hold_at = Some(now + LATENESS_MEMORY);
             } else if !context.is_translated {
@@ -469,7 +477,7 @@ impl Path {
         let Some(probed_at) = self.probed_at else {
             return context.now;
         };
-        if !context.is_in_use || self.config.is_mute {
+        if !context.is_in_use || self.config.acks_only_once {
             return self.config.ticks.last_within(probed_at, STANDBY_INTERVAL);
         }
         if !context.is_sending() {

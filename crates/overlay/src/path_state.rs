@@ -5,18 +5,19 @@
 pub struct Overhead {
     /// The bytes of the underlay's IP and UDP headers.
     pub underlay_header_bytes: usize,
-    /// The bytes of all headers and trailers, including those.
+    /// The bytes of all headers and trailers, including the underlay's IP and UDP headers.
     pub total_bytes: usize,
 }
 
-/// The marks of the outer header that a path mistreats.
+/// The ways in which a path mishandles the TTL and ECN fields of the outer header.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct MarkFaults {
-    /// It drops datagrams with the TTL of a lane, so all have the default TTL.
+    /// The path drops datagrams whose TTL selects a [lane](crate::frame::lanes), so all get the default TTL.
     pub drops_lanes: bool,
-    /// It marks datagrams from the peer that are not ECN-capable, so their marks are ignored.
+    /// The path sets ECN marks on the peer's datagrams even if they are not ECN-capable, so received marks are
+    /// ignored.
     pub marks_inbound: bool,
-    /// It does the same to ours, so the ECN field of frames is not copied.
+    /// The path sets such false marks on our datagrams, so the ECN field of frames is not copied to the outer header.
     pub marks_outbound: bool,
 }
 
@@ -33,7 +34,7 @@ pub struct PathLimits {
     pub fragments_arrive: bool,
     /// Whether GSO batches arrive.
     pub allows_gso: bool,
-    /// The marks of the outer header that the path mistreats.
+    /// How the path mishandles the TTL and ECN fields of the outer header.
     pub mark_faults: MarkFaults,
 }
 
@@ -55,13 +56,13 @@ pub struct SavedLimits {
 /// What a handover keeps of a path.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct SavedPath {
-    /// Whether it works.
+    /// Whether the path works.
     pub works: bool,
-    /// Whether it has ever worked.
+    /// Whether the path has ever worked.
     pub has_worked: bool,
-    /// Whether it is on hold.
+    /// Whether the path is on hold, after a minute without hearing the peer.
     pub is_on_hold: bool,
-    /// What it carries.
+    /// The path's MTU, and whether fragments and batches arrive.
     pub limits: SavedLimits,
 }
 

@@ -1,4 +1,4 @@
-//! The probes that an estimator asks for, before a dialect gives them a form.
+//! The probes that an estimator asks for, before they are encoded for a Weft peer or for Weave Net.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -30,9 +30,9 @@ pub enum Purpose {
     Reference,
     /// It asks whether the path works at all.
     Check,
-    /// It has the property that a trial is about.
+    /// The probe has the property under test, such as a certain size.
     Subject(Subject),
-    /// It follows a subject in the round with this number, and lacks the property.
+    /// A plain probe that follows the test probe in the round with this number, to rule out ordinary loss.
     Control(u32),
     /// It goes to an address that the peer may have moved to.
     Candidate(SocketAddr),
@@ -49,7 +49,7 @@ pub struct Probe {
     pub packet_bytes: usize,
     /// The number of datagrams, which leave as one GSO batch.
     pub copies: usize,
-    /// The lane whose TTL it has.
+    /// The [lane](crate::frame::lanes) (receive queue) to probe, which sets the outer TTL.
     pub lane: Option<Lane>,
 }
 
@@ -74,7 +74,8 @@ impl Probe {
         Self::sized(Purpose::Subject(Subject::Size(packet_bytes)), packet_bytes)
     }
 
-    /// Returns how many of its datagrams must arrive. Some filters spare the first of each batch.
+    /// Returns how many of its datagrams must arrive. One is not enough, because some filters pass only the first of
+    /// each batch.
     pub const fn copies_needed(&self) -> usize {
         self.copies / 2 + 1
     }

@@ -31,7 +31,7 @@ pub const INTERVAL_MAX: Duration = Duration::from_secs(900);
 pub const KEY_LIFE: Duration = Duration::from_secs(1800);
 /// How long an old key is still accepted after the peer has stopped using it.
 pub const OVERLAP: Duration = Duration::from_secs(10);
-/// Least time from one renewal to the next offer, however often one is asked for.
+/// The minimum time from one renewal to the next key offer, however often one is requested.
 const PAUSE: Duration = Duration::from_secs(1);
 
 const TAG_REQUEST: u8 = 0;
@@ -93,7 +93,7 @@ pub(crate) struct RenewalConfig {
 enum Stage {
     Nothing,
     Answer(Box<Offer>),
-    /// With the key that the other end may still encrypt with.
+    /// Waiting for `switched`. Holds the previous key, with which the other end may still encrypt.
     Switched(KeyWithId),
     Failed,
 }
@@ -101,7 +101,7 @@ enum Stage {
 /// The state machine that renews the keys of one connection.
 pub(crate) struct Renewal {
     config: RenewalConfig,
-    /// The newest, and the keys made of it.
+    /// The newest shared secret. `newest` and `preshared` derive from it.
     secret: PairSecret,
     newest: KeyWithId,
     preshared: Preshared,
@@ -109,7 +109,7 @@ pub(crate) struct Renewal {
     /// Old keys, oldest first, each with the time until which it is accepted.
     old: VecDeque<(Instant, KeyWithId)>,
     status: KeyStatus,
-    /// When the next is offered or asked for; `None` while it is waited for.
+    /// When this end starts or requests the next renewal; `None` while it waits for the peer.
     due: Option<Instant>,
     outputs: VecDeque<RenewalOutput>,
 }
@@ -251,7 +251,8 @@ impl Renewal {
     ) -> Result<(), RenewalError> {
         let unexpected = RenewalError::Unexpected(tag);
         let names = self.config.names;
-        // A dialler starts its pause later than we do. This check bounds what it can make us compute and keep.
+        // A dialler starts its pause later than we do. This check limits how many keys it can make us compute and
+        // store.
         let has_paused = self.status.renewals == 0 || self.status.since + PAUSE / 2 <= now;
 
         match (tag, &self.stage, self.config.outbound) {
@@ -337,7 +338,7 @@ impl Renewal {
             .push_back(RenewalOutput::Keys(self.protection()));
     }
 
-    /// The other end encrypts with the newest key.
+    /// Finishes a renewal, once the other end encrypts with the newest key. `last` is the previous key.
     fn complete(&mut self, last: KeyWithId, now: Instant) {
         self.stage = Stage::Nothing;
         self.old.push_back((now + OVERLAP, last));
@@ -367,7 +368,8 @@ impl Renewal {
 }
 
 impl RenewalConfig {
-    /// From one renewal to the next. A dialler is up to an eighth early, so an acceptor asks only if its own interval is shorter.
+    /// Returns the time from one renewal to the next. A dialler is up to an eighth early, so an acceptor requests a
+    /// renewal only if its own interval is shorter.
     fn wait(&self) -> Duration {
         let part = u32::from(self.uid.to_le_bytes()[0]);
         let early = self.interval / 4096 * (257 + part);

@@ -100,7 +100,7 @@ pub enum SelectorOutput {
     Established,
     /// The last working tunnel is now blocked.
     Blocked,
-    /// The tunnels are now probed without the link, or no longer.
+    /// Probing of the tunnels has stopped (`true`) or started (`false`) depending on the TCP link.
     Independent(bool),
     /// The link's TCP connection has stopped working, but a tunnel works. The peer is at this address, if that is known.
     ReplaceLink(Option<IpAddr>),
@@ -125,18 +125,22 @@ pub struct PathSelector {
     entries: Vec<Entry>,
     /// The limits of each entry when the last change was announced.
     published_limits: Vec<PathLimits>,
+    /// The hold-down time: how long a recovered tunnel must work before it is preferred again.
     probation: Option<Duration>,
+    /// The index in `entries` of the selected tunnel.
     best: Option<usize>,
+    /// Whether probes are sent as Weft's messages or as Weave Net's heartbeats.
     dialect: Dialect,
     greeting: Greeting,
     log: ProbeLog,
     activity: Activity,
     moves: Moves,
+    /// The state for replacing the link's TCP connection.
     succession: Succession,
     loss: LossWatch,
     /// When the peer last replied, through any tunnel or over the link.
     replied_at: Option<Instant>,
-    /// Whether it has stopped replying to all of them.
+    /// Whether the peer has stopped replying on all tunnels and on the link.
     is_silent: bool,
     established: bool,
     failed: bool,
@@ -334,7 +338,7 @@ impl PathSelector {
             if !host.is_busy(now) {
                 self.detect_silence(now);
             }
-            self.follow_verdicts(now);
+            self.apply_verdicts(now);
             is_unsettled |= self.start_standby_tunnels(now);
             is_unsettled |= self.drain_machines(now) || in_use != self.probed_index();
         }
@@ -490,7 +494,7 @@ impl PathSelector {
     fn drain_machines(&mut self, now: Instant) -> bool {
         let mut had_output = false;
         for index in 0..self.entries.len() {
-            self.entries[index].follow_stream(now);
+            self.entries[index].sync_tcp_probing(now);
             while let Some(output) = self.entries[index]
                 .machine
                 .as_mut()
@@ -498,14 +502,15 @@ impl PathSelector {
             {
                 had_output = true;
                 if !self.failed {
-                    self.follow(index, output, now);
+                    self.handle_machine_output(index, output, now);
                 }
             }
         }
         had_output
     }
 
-    fn follow(&mut self, index: usize, output: MachineOutput, now: Instant) {
+    /// Handles one output of the state machine of tunnel `index`.
+    fn handle_machine_output(&mut self, index: usize, output: MachineOutput, now: Instant) {
         let entry = &mut self.entries[index];
         let control = |tag, body| OverlayControl {
             index: entry.index,
@@ -522,11 +527,11 @@ impl PathSelector {
             MachineOutput::Stream(request) => SelectorOutput::Stream(request),
             MachineOutput::Changed => SelectorOutput::Changed,
             MachineOutput::Moved => {
-                self.follow_move(index, now);
+                self.handle_address_change(index, now);
                 SelectorOutput::Changed
             }
             MachineOutput::Ready => return entry.path.retry(now),
-            MachineOutput::Doubted => return entry.path.testify(now),
+            MachineOutput::Doubted => return entry.path.probe_as_witness(now),
             MachineOutput::Suspended => return entry.path.block(now),
             MachineOutput::Heard { is_heartbeat } => {
                 entry.is_heard = true;
@@ -535,7 +540,7 @@ impl PathSelector {
             MachineOutput::Acknowledged { frame_bytes } => {
                 return self.handle_acknowledgement(index, frame_bytes, now);
             }
-            MachineOutput::Failed(reason) => return self.follow_failed(index, reason),
+            MachineOutput::Failed(reason) => return self.handle_tunnel_failure(index, reason),
         };
         self.outputs.push_back(output);
     }

@@ -35,7 +35,7 @@ const ASK_WAIT: Duration = Duration::from_millis(800);
 
 /// The frame length of the smallest MTU test.
 pub(crate) const LIVENESS_PROBE_BYTES: usize = HEARTBEAT_BYTES + 1;
-/// An older peer acknowledges a probe by its length, so probes take turns with this many lengths.
+/// An older peer acknowledges a probe by its length, so probes cycle through this many lengths.
 pub(crate) const SMALL_PROBE_SIZES: u8 = 40;
 
 /// Control tag: a heartbeat was heard.
@@ -52,8 +52,9 @@ pub type SleeveOutput = TunnelOutput<SleeveProbe>;
 #[derive(Debug)]
 struct Translation {
     heartbeat_at: Instant,
-    /// When the peer is asked to send something, and how often it was since it was last heard.
+    /// When to ask the peer, over the link, to send a datagram.
     ask_at: Instant,
+    /// How often the peer was asked since it was last heard.
     asked: u32,
 }
 
@@ -237,7 +238,7 @@ impl Sleeve {
             return self.heartbeat();
         }
         if is_check && (!self.was_acknowledged || self.is_check_unanswered) {
-            // Only by a heartbeat does the peer learn where we are now.
+            // The peer learns our current address only from a heartbeat.
             self.send_heartbeat();
         }
 
@@ -253,7 +254,8 @@ impl Sleeve {
                 frame_bytes,
                 count: probe.copies,
             }),
-            // Two bytes less than the MTU differ from both trials.
+            // Stay at least two bytes below the MTU: the MTU trial uses its exact length, and the batch trial one byte
+            // less.
             Purpose::Subject(Subject::Lanes)
             | Purpose::Sample
             | Purpose::Reference
@@ -283,7 +285,7 @@ impl Sleeve {
             .is_some_and(|timers| timers.asked > ASK_ATTEMPTS)
     }
 
-    /// Follows the peer to this address.
+    /// Changes the address to which datagrams are sent.
     pub(crate) fn move_to(&mut self, address: SocketAddr) {
         match self.address.replace(address) {
             Some(before) if before == address => return,
@@ -382,7 +384,7 @@ impl Sleeve {
     }
 
     fn handle_heartbeat(&mut self, from: SocketAddr) {
-        // A Weft peer that has said hello is followed by its authenticated probes.
+        // After a Weft peer's hello, only its authenticated probes may change its address.
         if self.translation.is_none() {
             return;
         }

@@ -47,7 +47,7 @@ pub struct Neighbour {
     pub tunnels: NeighbourTunnels,
     /// The kind of tunnel that is selected to carry traffic. Heartbeats and MTU probes are sent on the others too.
     pub chosen: Option<Kind>,
-    /// The marks that datagrams to the peer may have.
+    /// Whether datagrams to the peer may carry a lane in their TTL, and ECN marks.
     pub accepts: AcceptedMarks,
     /// The link that this one has just replaced. Its WireGuard session continues, and its sleeve keys are still accepted.
     pub predecessor: Option<LinkId>,

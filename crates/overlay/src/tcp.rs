@@ -64,12 +64,13 @@ pub enum TcpEvent {
 pub struct Tcp {
     config: TunnelConfig,
     tokens: Entropy,
-    /// Whether we need it, and whether the other end does.
+    /// Whether this end needs the tunnel, and whether the other end does.
     needs: [bool; 2],
     /// Whether our data plane has the connection, and whether the other end's has.
     has_stream: [bool; 2],
     established: bool,
-    /// For the acceptor, when it sends the next token. For the dialler, the earliest time at which it follows one.
+    /// For the acceptor, when it sends the next token. For the dialler, the earliest time at which it dials for
+    /// another token.
     token_at: Option<Instant>,
     retry: Duration,
     close_at: Option<Instant>,
@@ -103,8 +104,8 @@ impl Tcp {
     /// Sets whether this end needs the tunnel, which it does when another tunnel is blocked and none works.
     pub fn set_needed(&mut self, is_needed: bool, now: Instant) {
         if std::mem::replace(&mut self.needs[0], is_needed) != is_needed {
-            self.say_need();
-            self.follow_needs(now);
+            self.send_need();
+            self.schedule_open_or_close(now);
         }
     }
 
@@ -121,7 +122,7 @@ impl Tcp {
             }
             _ => {}
         }
-        self.follow_stream(now);
+        self.update_established(now);
     }
 
     /// Handles an event from the data plane.
@@ -138,9 +139,9 @@ impl Tcp {
             }
             TcpEvent::Probe(_) => return,
         }
-        // The other end forgets it in a handover.
-        self.say_need();
-        self.follow_stream(now);
+        // Repeat whether we need the tunnel, because the other end forgets that in a handover.
+        self.send_need();
+        self.update_established(now);
     }
 
     /// Returns whether both ends have the connection.
@@ -228,22 +229,22 @@ impl Tcp {
         self.has_stream = [false; 2];
         self.outputs
             .push_back(TunnelOutput::Stream(StreamRequest::Close));
-        self.follow_stream(now);
+        self.update_established(now);
     }
 
     /// Notes whether the tunnel works.
-    fn follow_stream(&mut self, now: Instant) {
+    fn update_established(&mut self, now: Instant) {
         let works = self.has_stream == [true; 2];
         match (std::mem::replace(&mut self.established, works), works) {
             (false, true) => self.hold_at = None,
             (true, false) => self.hold_at = Some(now + HOLD_AFTER),
             (false, false) | (true, true) => {}
         }
-        self.follow_needs(now);
+        self.schedule_open_or_close(now);
     }
 
-    /// The acceptor decides when there is a connection.
-    fn follow_needs(&mut self, now: Instant) {
+    /// Schedules the next token, or the closing of an unneeded connection. Only the acceptor decides this.
+    fn schedule_open_or_close(&mut self, now: Instant) {
         if self.config.outbound {
             return;
         }
@@ -252,7 +253,7 @@ impl Tcp {
         if self.established || !is_needed {
             (self.token_at, self.retry) = (None, RETRY_MIN);
         } else {
-            // A connection that is cut as soon as it stands is not made again in a tight loop.
+            // Pause after a lost connection, so that one that is cut at once is not redialled in a tight loop.
             let pause = if self.hold_at.is_some() {
                 RETRY_MIN / 10
             } else {
@@ -293,7 +294,7 @@ impl Tcp {
         }
     }
 
-    fn say_need(&mut self) {
+    fn send_need(&mut self) {
         self.send_control(TAG_NEED, vec![self.needs[0].into()]);
     }
 

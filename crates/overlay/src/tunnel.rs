@@ -47,7 +47,8 @@ pub struct TunnelConfig {
     pub ticks: Ticks,
     /// This end's key for probe messages, or `None` if the peer is Weave Net.
     pub hello_key: Option<HelloKey>,
-    /// Whether the tunnels may follow the peer to another IP address. They may not if the address made them unencrypted.
+    /// Whether the tunnels may follow the peer to another IP address. False if the connection is unencrypted only
+    /// because its address is in a trusted subnet.
     pub may_move: bool,
     /// The peer's sleeve port, if the link was made by NAT hole punching. Both ends then send first.
     pub punched_port: Option<u16>,

@@ -54,8 +54,8 @@ pub struct WireguardParams {
     pub endpoint: SocketAddr,
     /// Whether the eBPF programs send frames into the kernel's interface.
     pub uses_ebpf: bool,
-    /// Whether some frames of the bridge exceed the path's MTU. The programs leave those to the threads, which can fragment
-    /// them and return ICMP errors.
+    /// Whether some frames of the bridge exceed the path's MTU. The eBPF programs leave those to the threads, which
+    /// can fragment them and return ICMP errors.
     pub is_narrow: bool,
     /// Whether both ends are behind NAT, so that both must send first.
     pub is_punched: bool,
@@ -97,7 +97,7 @@ pub struct Wireguard {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Stage {
     /// This end has yet to send `ready`.
-    Owing,
+    ReadyUnsent,
     /// This end is waiting for the peer's `ready`.
     Waiting,
     Ready,
@@ -114,9 +114,10 @@ impl Wireguard {
         let (router_port, stage) = if config.outbound {
             (endpoint.port(), Stage::Waiting)
         } else {
-            (pairing.port, Stage::Owing)
+            (pairing.port, Stage::ReadyUnsent)
         };
-        // The port of a simultaneous open says nothing about the others.
+        // After NAT hole punching, the link's remote port does not predict the WireGuard port, so use the announced
+        // one.
         endpoint.set_port(port(
             config.punched_port.map_or(router_port, |_| pairing.port),
         ));
@@ -165,7 +166,7 @@ impl Wireguard {
 
     /// Returns the next pending output.
     pub fn poll_output(&mut self) -> Option<SleeveOutput> {
-        if self.stage == Stage::Owing {
+        if self.stage == Stage::ReadyUnsent {
             self.stage = Stage::Ready;
             return Some(SleeveOutput::ControlLater { tag: TAG_READY });
         }

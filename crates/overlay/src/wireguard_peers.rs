@@ -1,10 +1,10 @@
 //! Reconciles the peers of the host's WireGuard interface with each [`ForwardingTable`]: one peer for each WireGuard
 //! tunnel. The result is a list of updates, which is the same for kernel and userspace WireGuard.
 //!
-//! A peer lives as long as its connection and those that replace it. It is recreated for any other, and when its path is put on hold,
-//! so that no remembered handshake timestamp can block a new handshake. But two kernels keep forwarding without their
-//! daemons. Between them a peer *lingers* during the graceful restart of its address, and a connection that arrives in
-//! that time keeps the session.
+//! A peer lives as long as its connection and those that replace it. It is recreated for any other connection, and
+//! when its path is put on hold, so that no remembered handshake timestamp can block a new handshake. But two kernels
+//! keep forwarding without their daemons. Between them a peer *lingers* during the graceful restart of its address,
+//! and a connection that arrives in that time keeps the session.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -34,6 +34,7 @@ struct ConfiguredPeer {
     key: PublicKey,
     address: Option<Ipv4Addr>,
     is_between_kernels: bool,
+    /// The tunnel's hold count when the peer was configured. When the count changes, the peer is recreated.
     holds: u32,
     /// The number of its pre-shared key; `None` if that is the key of a replaced link.
     number: Option<u64>,
@@ -238,11 +239,14 @@ impl WireguardPeers {
         self.configured.insert(link, peer);
     }
 
-    /// Keeps the peers for which `stays` is true, and returns the others.
-    fn keep(&mut self, stays: impl Fn(LinkId, &ConfiguredPeer) -> bool) -> Vec<ConfiguredPeer> {
+    /// Keeps the peers for which `should_keep` is true, and returns the others.
+    fn keep(
+        &mut self,
+        should_keep: impl Fn(LinkId, &ConfiguredPeer) -> bool,
+    ) -> Vec<ConfiguredPeer> {
         let gone = self
             .configured
-            .extract_if(.., |link, peer| !stays(*link, peer));
+            .extract_if(.., |link, peer| !should_keep(*link, peer));
         let gone: Vec<ConfiguredPeer> = gone.map(|(_, peer)| peer).collect();
         for peer in &gone {
             self.keys.remove(&peer.key);

@@ -27,7 +27,7 @@ const NAME: &str = "weft-news";
 const PAUSE: Duration = Duration::from_millis(50);
 /// The maximum number of proxy-ARP replies verified at a time. Others wait in their ring buffer; when that is full,
 /// requests are forwarded instead of answered locally.
-const INQUIRIES_MAX: usize = 128;
+const PROXY_ARP_CHECKS_MAX: usize = 128;
 
 /// Starts the thread that reads the eBPF ring buffers. It is woken through the last of `Shared::wakers`. If it cannot
 /// be started, all other data-plane threads are stopped.
@@ -38,12 +38,16 @@ pub(crate) fn spawn(
 ) -> io::Result<JoinHandle<()>> {
     let own = Arc::clone(shared);
     let thread = Builder::new().name(NAME.to_owned());
-    let spawned =
-        thread.spawn(move || own.stop(run_catching_panics(NAME, || hear(&own, bpf_events, port))));
+    let spawned = thread.spawn(move || {
+        own.stop(run_catching_panics(NAME, || {
+            read_events(&own, bpf_events, port)
+        }))
+    });
     spawned.inspect_err(|_| shared.stop(StopReason::Stopped))
 }
 
-fn hear(shared: &Shared, mut bpf_events: BpfEvents, mut port: PacketIo) -> io::Result<()> {
+/// The thread's main loop: reports the eBPF programs' events, and runs the proxy-ARP checks.
+fn read_events(shared: &Shared, mut bpf_events: BpfEvents, mut port: PacketIo) -> io::Result<()> {
     let us = shared.table.load().us();
     let mut send = |action: FrameAction, frame: &[u8]| {
         let envelope = Envelope {
@@ -59,9 +63,9 @@ fn hear(shared: &Shared, mut bpf_events: BpfEvents, mut port: PacketIo) -> io::R
         port.inject_to_ebpf(&metadata, &VnetHeader::default(), frame, &[whole]);
     };
 
-    let mut inquiries: Vec<ProxyArpCheck> = Vec::new();
+    let mut proxy_arp_checks: Vec<ProxyArpCheck> = Vec::new();
     while !shared.is_stopped() {
-        if inquiries.is_empty() {
+        if proxy_arp_checks.is_empty() {
             wait(shared, Some(&bpf_events))?;
         }
         for LearnedMac {
@@ -87,12 +91,12 @@ fn hear(shared: &Shared, mut bpf_events: BpfEvents, mut port: PacketIo) -> io::R
         }
 
         let now = clock::now();
-        inquiries.retain_mut(|inquiry| {
-            now < inquiry.due
-                || inquiry.advance(bpf_events.mac_claimed_since(&inquiry.reply), now, &mut send)
+        proxy_arp_checks.retain_mut(|check| {
+            now < check.due
+                || check.advance(bpf_events.mac_claimed_since(&check.reply), now, &mut send)
         });
-        let room = INQUIRIES_MAX - inquiries.len();
-        inquiries.extend(
+        let room = PROXY_ARP_CHECKS_MAX - proxy_arp_checks.len();
+        proxy_arp_checks.extend(
             bpf_events
                 .proxy_replies()
                 .take(room)
@@ -103,7 +107,7 @@ fn hear(shared: &Shared, mut bpf_events: BpfEvents, mut port: PacketIo) -> io::R
     Ok(())
 }
 
-/// Waits for events if `news` is given, otherwise for [`PAUSE`]. Shutdown ends either wait.
+/// Waits for events if `bpf_events` is given, otherwise for [`PAUSE`]. Shutdown ends either wait.
 fn wait(shared: &Shared, bpf_events: Option<&BpfEvents>) -> io::Result<()> {
     let waker = shared.wakers.last().map(AsFd::as_fd);
     let all = waker

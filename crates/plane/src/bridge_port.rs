@@ -47,6 +47,7 @@ pub fn name_notice(tap_name: &str) -> Option<String> {
 #[derive(Debug)]
 pub(crate) struct HairpinWatch {
     port: &'static str,
+    /// Whether hairpin mode was on at the last check, so that the error is logged only once.
     is_on: AtomicBool,
 }
 
@@ -62,7 +63,7 @@ impl HairpinWatch {
     /// Checks the port in the calling thread's network namespace, and logs an error if hairpin mode was switched on.
     pub(crate) fn check(&self) {
         let link = Netlink::open().and_then(|mut netlink| netlink.link(self.port));
-        // A port that is gone or cannot be read is others' concern.
+        // A missing or unreadable port is not reported here: the owner of the bridge deals with that.
         let is_on = matches!(link, Ok(Some(link)) if link.hairpin == Some(true));
         if is_on && !self.is_on.swap(is_on, Ordering::Relaxed) {
             tracing::error!("Hairpin mode enabled on {:?}", self.port);

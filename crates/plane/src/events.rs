@@ -56,15 +56,16 @@ pub(crate) fn queue(room: usize) -> (Sender, Events) {
 }
 
 struct State {
+    /// The capacity of `waiting`.
     room: usize,
     waiting: VecDeque<TunnelEvent>,
     /// One MAC address learned at each peer since the last read. The reader needs only the peers, and a flood of forged
     /// addresses must not crowd out heartbeats or other peers' addresses.
     learned: BTreeMap<PeerName, MacAddr>,
-    /// The peers that containers have sent to since then.
+    /// The peers that containers have sent to since the last read.
     destinations: BTreeSet<PeerName>,
     ended: Option<StopReason>,
-    /// Who to wake at the next event, or the end.
+    /// The task to wake at the next event, or when the data plane stops.
     reader: Option<Waker>,
 }
 

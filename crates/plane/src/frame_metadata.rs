@@ -120,8 +120,8 @@ impl FrameMetadata {
     /// Returns the EtherType and metadata to insert after the MAC addresses of a frame of type `frame_type`.
     pub(crate) fn write(&self, frame_type: [u8; 2]) -> [u8; 2 + METADATA_BYTES] {
         let mut bytes = [0; 2 + METADATA_BYTES];
-        let is_movable = [IPV4, IPV6].contains(&frame_type);
-        bytes[..2].copy_from_slice(if is_movable { &frame_type } else { &IPV4 });
+        let is_ip = [IPV4, IPV6].contains(&frame_type);
+        bytes[..2].copy_from_slice(if is_ip { &frame_type } else { &IPV4 });
         bytes[2..4].copy_from_slice(&frame_type);
         bytes[4..6].copy_from_slice(&(self.action as u16).to_ne_bytes());
         bytes[6..12].copy_from_slice(&self.envelope.origin.to_bytes());
@@ -131,19 +131,19 @@ impl FrameMetadata {
             return bytes;
         };
 
-        let mut how = MUST_NOT_BE_FRAGMENTED;
+        let mut address_flags = MUST_NOT_BE_FRAGMENTED;
         if !address.has_checksums {
-            how |= HAS_NO_CHECKSUM;
+            address_flags |= HAS_NO_CHECKSUM;
         }
         if address.remote.is_ipv6() {
-            how |= IS_IPV6;
+            address_flags |= IS_IPV6;
         }
 
         bytes[22..38].copy_from_slice(&key(address.remote));
         if let Some(local) = address.local {
             bytes[38..].copy_from_slice(&key(local));
         }
-        bytes[18..22].copy_from_slice(&how.to_ne_bytes());
+        bytes[18..22].copy_from_slice(&address_flags.to_ne_bytes());
         bytes
     }
 }

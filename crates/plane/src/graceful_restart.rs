@@ -15,7 +15,7 @@ use wire::{Cidr, PeerName};
 pub const DEFAULT_RESTART_GRACE: Duration = Duration::from_secs(10);
 /// How long the topology may take to converge. A route through a relay is trusted once it is this old.
 const CONVERGENCE: Duration = Duration::from_secs(2);
-/// How long a neighbour that is back is served as before, while its new connection tests the path.
+/// How long the stale route to a reconnected neighbour stays in use, while its new connection tests the path.
 const TRIAL: Duration = Duration::from_secs(1);
 
 /// The latest contents of the BPF maps that the control plane asked for, and the withdrawn (stale) routes, neighbours
@@ -25,42 +25,45 @@ pub(crate) struct GracefulRestart {
     /// The grace period, if it is not the default.
     grace: Option<Duration>,
     current: ForwardingTables,
-    /// Peers whose connection the kernel must not carry in clear, with their addresses.
+    /// The peers that no stale unencrypted route may lead to, with their addresses.
     refused: BTreeMap<PeerName, Option<IpAddr>>,
     /// The tunnel addresses of kernel WireGuard. Traffic to them is encrypted.
     pub(crate) tunnel_range: Option<Cidr>,
-    /// Neighbours that announced their stop.
+    /// Neighbours that announced their shutdown, and so get no grace period.
     departing: BTreeSet<PeerName>,
     /// Neighbours whose connection has ended, and until when their packets are accepted.
     gone: BTreeMap<IpAddr, (PeerName, Instant)>,
-    /// Those of them at tunnel addresses, and until when they keep their keys.
+    /// The entries of `gone` that are kernel WireGuard tunnel addresses, and until when they keep their keys.
     keyed: BTreeMap<IpAddr, (PeerName, Instant)>,
-    /// By destination.
+    /// The stale routes, by destination peer.
     routes: BTreeMap<PeerName, StaleRoute>,
     /// When the current route to a peer appeared, if that was within [`CONVERGENCE`].
     changed: BTreeMap<PeerName, Instant>,
-    /// Short ids that nobody has any more, and until when they stand for their last owner.
+    /// Short ids that no peer has any more, and until when they still map to their last owner.
     ids: BTreeMap<u16, (PeerName, Instant)>,
 }
 
 /// A withdrawn route. It is used while there is no current route, or during the current route's hold-down.
 #[derive(Debug)]
 struct StaleRoute {
+    /// The route's entry for the BPF map.
     way: KernelNextHop,
     next_hop: (IpAddr, PeerName),
     /// The neighbour from which the destination's own frames came.
     parent: Option<PeerName>,
     until: Instant,
-    /// Whether it leads directly to a neighbour whose connection has ended. Only such a route holds a current one down.
+    /// Whether the route leads directly to a neighbour whose connection has ended. Only such a route delays the use of
+    /// a current one (hold-down).
     is_to_gone: bool,
     hold_down: Option<HoldDown>,
 }
 
+/// The time during which a stale route is used although a current one exists.
 #[derive(Debug, Clone, Copy)]
 struct HoldDown {
-    /// Whether the neighbour had connected again when it began.
+    /// Whether the neighbour had reconnected when the hold-down began.
     is_back: bool,
-    /// `None` once it is over.
+    /// When the hold-down ends; `None` once it is over.
     until: Option<Instant>,
 }
 
@@ -113,6 +116,7 @@ impl GracefulRestart {
         self.refresh(now)
     }
 
+    /// Records as stale the VXLAN routes of `before` that the current tables no longer have.
     fn keep_withdrawn_routes(&mut self, before: &ForwardingTables, now: Instant) {
         self.changed.retain(|_, since| now < *since + CONVERGENCE);
         for (destination, way) in &before.next_hops {
@@ -166,14 +170,15 @@ impl GracefulRestart {
             let is_back = self.current.neighbours.contains_key(&route.next_hop.0);
             let current = self.current.next_hops.get(destination);
             let current = current.filter(|way| !way.is_unreachable());
-            // A neighbour that is back at another address is not at the old one.
+            // If the neighbour has reconnected from another address, the stale route must not delay the new one.
             let hop = current.and_then(KernelNextHop::vxlan_address);
             route.is_to_gone &=
                 hop.and_then(|ip| self.current.neighbours.get(&ip)) != Some(destination);
             if route.is_preferred_to(current, is_back, now) {
                 tables.next_hops.insert(*destination, route.way);
             }
-            // The threads check against the current parent, and a host must not have two.
+            // Keep the stale reverse-path parent only if there is no current route. The data-plane threads check
+            // against the current parent, and the eBPF programs must not accept a different one.
             if current.is_none() {
                 tables
                     .parents
@@ -186,11 +191,11 @@ impl GracefulRestart {
 
         // A neighbour that is gone gets only our own floods. It may get those of others from another peer.
         if !copies.is_empty() {
-            let nobody = || (Vec::new(), FloodRemainder::Nothing);
+            let empty_flood_list = || (Vec::new(), FloodRemainder::Nothing);
             let flood = tables
                 .floods
                 .entry(tables.local_peer)
-                .or_insert_with(nobody);
+                .or_insert_with(empty_flood_list);
             flood.0.extend(copies);
         }
         tables
@@ -245,7 +250,7 @@ impl GracefulRestart {
             .retain(|id, (_, until)| !current.short_ids.contains_key(id) && *until > now);
     }
 
-    /// Returns whether nothing stale may go to this peer at this address.
+    /// Returns whether stale entries for this peer at this address are forbidden.
     fn is_refused(&self, ip: IpAddr, peer: PeerName) -> bool {
         self.departing.contains(&peer)
             || self.refused.values().any(|other| *other == Some(ip))

@@ -38,7 +38,7 @@ impl IpsecAssociations {
 
     /// Returns the table without the encrypted fast datapath tunnels that have no associations.
     pub(crate) fn filter_table(&self, table: &Arc<ForwardingTable>) -> Arc<ForwardingTable> {
-        let mut safe = Arc::clone(table);
+        let mut filtered = Arc::clone(table);
         for neighbour in table
             .neighbours
             .values()
@@ -47,12 +47,12 @@ impl IpsecAssociations {
             if !matches!(self.tried.get(&neighbour.link), Some(Some(_))) {
                 let mut without = Neighbour::clone(neighbour);
                 without.tunnels.remove(Kind::Fastdp);
-                Arc::make_mut(&mut safe)
+                Arc::make_mut(&mut filtered)
                     .neighbours
                     .insert(neighbour.remote, without.into());
             }
         }
-        safe
+        filtered
     }
 
     /// Removes the associations of closed connections, which must already be gone from the BPF maps, and creates those
@@ -113,12 +113,13 @@ impl IpsecAssociations {
     /// Repairs the kernel's IPsec state after changes by other programs, as far as possible. Returns whether all
     /// associations are intact.
     pub(crate) fn reconcile(&self) -> Result<bool, IpsecError> {
-        let seals = self.tried.values().flatten();
+        let associations_in_use = self.tried.values().flatten();
         self.ipsec
             .as_ref()
-            .map_or(Ok(true), |ipsec| ipsec.reconcile(seals))
+            .map_or(Ok(true), |ipsec| ipsec.reconcile(associations_in_use))
     }
 
+    /// Installs the inbound and outbound security associations of one tunnel.
     fn seal(
         &self,
         params: &FastdpParams,

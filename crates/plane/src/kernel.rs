@@ -36,7 +36,7 @@ use crate::frame_metadata::{FrameAction, FrameMetadata, ProbeEndpoint};
 use crate::graceful_restart::GracefulRestart;
 use crate::ipsec::{IpsecAssociations, needs_ipsec};
 
-/// After which time tables that the kernel refused are written again.
+/// The delay before tables that the kernel rejected are written again.
 const RETRY: Duration = Duration::from_secs(1);
 
 /// The loaded eBPF programs, with their maps and IPsec associations.
@@ -44,12 +44,13 @@ pub(crate) struct KernelDatapath {
     state: Mutex<State>,
     /// The MAC map. It is large and slow to read, so it is outside the lock that heartbeats need.
     macs: MacMap,
-    /// For the threads, which must not wait while the state is written to the kernel.
+    /// The latest forwarding table, for the data-plane threads. They must not wait for the lock on `state`, which is
+    /// held while the BPF maps are written.
     table: ArcSwap<ForwardingTable>,
     /// The farewells (shutdown notices) that the threads received, with the connection UID in each.
     farewells: Mutex<BTreeMap<PeerName, u64>>,
     /// Connections whose last heartbeat had a wrong checksum.
-    garbled: Mutex<BTreeSet<LinkId>>,
+    bad_checksum_links: Mutex<BTreeSet<LinkId>>,
     /// Set while the kernel rejects the tables. No heartbeat is sent or accepted then, so both ends of each connection
     /// use another tunnel.
     refusal: ArcSwapOption<Refusal>,
@@ -79,7 +80,7 @@ impl KernelDatapath {
         (fastdp, bpf_events): (Fastdp, BpfEvents),
         restart_grace: Duration,
     ) -> (Self, BpfEvents) {
-        let places = fastdp.mac_map();
+        let mac_entries = fastdp.mac_map();
         let state = State {
             graceful_restart: GracefulRestart::from_tables(fastdp.tables())
                 .with_grace(restart_grace),
@@ -91,10 +92,10 @@ impl KernelDatapath {
         };
         let kernel = Self {
             state: Mutex::new(state),
-            macs: places,
+            macs: mac_entries,
             table: ArcSwap::default(),
             farewells: Mutex::default(),
-            garbled: Mutex::default(),
+            bad_checksum_links: Mutex::default(),
             refusal: ArcSwapOption::empty(),
         };
         (kernel, bpf_events)
@@ -122,7 +123,7 @@ impl KernelDatapath {
     /// Writes a forwarding table to the BPF maps. While the kernel rejects it, other tunnels carry the traffic.
     pub(crate) fn program(&self, table: &Arc<ForwardingTable>, events: &Sender) {
         self.table.store(Arc::clone(table));
-        lock(&self.garbled).retain(|link| table.neighbour(*link).is_some());
+        lock(&self.bad_checksum_links).retain(|link| table.neighbour(*link).is_some());
         self.refresh(events);
     }
 
@@ -135,7 +136,7 @@ impl KernelDatapath {
     ) -> Result<(), FastdpError> {
         let mut state = lock(&self.state);
         let _of_lost_connections = state.ipsec.inherit(table)?;
-        // Their IPsec associations end here, so they get no grace period.
+        // Neighbours that were not handed over lose their IPsec associations here, so they get no grace period.
         let neighbours = Vec::from_iter(state.fastdp.tables().neighbours.values().copied());
         for lost in neighbours
             .into_iter()
@@ -170,12 +171,12 @@ impl KernelDatapath {
         let retry_at = self.refusal.load_full().map(|refusal| refusal.retry_at);
         let next = lock(&self.state).graceful_restart.next_deadline();
         let next = next.into_iter().chain(retry_at).min()?;
-        let has_news = !lock(&self.farewells).is_empty();
-        Some(if has_news { clock::now() } else { next })
+        let has_farewells = !lock(&self.farewells).is_empty();
+        Some(if has_farewells { clock::now() } else { next })
     }
 
     /// Locks the state, after applying the farewells that name their sender's current connection.
-    fn informed_state(&self) -> MutexGuard<'_, State> {
+    fn state_after_farewells(&self) -> MutexGuard<'_, State> {
         let farewells = std::mem::take(&mut *lock(&self.farewells));
         let mut state = lock(&self.state);
         for (peer, uid) in farewells {
@@ -188,12 +189,12 @@ impl KernelDatapath {
 
     /// Rewrites the last table: expires the stale entries of departed neighbours, and retries what the kernel rejected.
     pub(crate) fn refresh(&self, events: &Sender) {
-        let mut state = self.informed_state();
+        let mut state = self.state_after_farewells();
         let table = self.table.load_full();
         // A tunnel leaves the BPF maps before it loses its IPsec associations, and enters them after it has got them.
-        let mut done = state.follow(&table);
+        let mut done = state.write_table(&table);
         if done.is_ok() && state.ipsec.update(&table, events) {
-            done = state.follow(&table);
+            done = state.write_table(&table);
         }
 
         let refusal = done.err().map(|error| Refusal {
@@ -225,7 +226,7 @@ impl KernelDatapath {
         let neighbour = table.neighbour(link).filter(|_| !self.is_suspended())?;
         let params = neighbour.tunnels.fastdp()?;
         state.uids.insert(neighbour.remote, probe.connection_uid);
-        let metadata = label(table.us, neighbour)?;
+        let metadata = fastdp_metadata(table.us, neighbour)?;
 
         let FastdpProbe {
             connection_uid,
@@ -258,8 +259,8 @@ impl KernelDatapath {
         let state = lock(&self.state);
         let farewell = |(peer, uid): (&PeerName, &u64)| {
             let neighbour = state.table.neighbours.get(peer)?;
-            let metadata = label_inside(&state, neighbour);
-            let metadata = metadata.or_else(|| label(state.table.us, neighbour))?;
+            let metadata = wireguard_metadata(&state, neighbour);
+            let metadata = metadata.or_else(|| fastdp_metadata(state.table.us, neighbour))?;
             let is_weft = metadata.address?.has_checksums;
             is_weft.then(|| (metadata, farewell_frame(*uid)))
         };
@@ -280,7 +281,7 @@ impl KernelDatapath {
         }
 
         let table = self.table.load();
-        if let Some((link, params)) = by_wireguard(&table, metadata) {
+        if let Some((link, params)) = wireguard_tunnel_of(&table, metadata) {
             let FrameKind::Special(kind) = WireguardFraming::classify(frame) else {
                 return None;
             };
@@ -294,7 +295,7 @@ impl KernelDatapath {
         }
         // A frame from this machine has passed no NIC, so its checksum may be partial.
         complete_checksum(header, frame).ok()?;
-        let (special, is_right) = fastdp::unwrap(frame).unwrap_or((frame, true));
+        let (special, is_checksum_valid) = fastdp::unwrap(frame).unwrap_or((frame, true));
         let neighbour = table.neighbours.get(&metadata.envelope.origin)?;
         let ip = metadata.address?.remote;
         let from = SocketAddr::new(ip, 0);
@@ -307,20 +308,20 @@ impl KernelDatapath {
             },
         };
 
-        if is_right {
-            lock(&self.garbled).remove(&neighbour.link);
+        if is_checksum_valid {
+            lock(&self.bad_checksum_links).remove(&neighbour.link);
         } else if neighbour.tunnels.fastdp()?.remote_address.ip() == ip
-            && lock(&self.garbled).insert(neighbour.link)
+            && lock(&self.bad_checksum_links).insert(neighbour.link)
         {
-            tracing::warn!("{}", garbling(neighbour));
+            tracing::warn!("{}", bad_checksum_message(neighbour));
         }
-        is_right.then(|| heard.on(neighbour.link))
+        is_checksum_valid.then(|| heard.on(neighbour.link))
     }
 
     /// Returns the problems that keep neighbours off the fast datapath, one line each, for the operator.
     pub(crate) fn problems(&self) -> Vec<String> {
         let table = self.table.load();
-        let links = lock(&self.garbled).clone();
+        let links = lock(&self.bad_checksum_links).clone();
         let neighbours = links.into_iter().filter_map(|link| table.neighbour(link));
         let own = lock(&self.state).fastdp.health_problem();
         own.into_iter()
@@ -329,7 +330,7 @@ impl KernelDatapath {
                     .load_full()
                     .map(|refusal| refusal.reason.clone()),
             )
-            .chain(neighbours.map(|neighbour| garbling(neighbour)))
+            .chain(neighbours.map(|neighbour| bad_checksum_message(neighbour)))
             .collect()
     }
 
@@ -421,11 +422,12 @@ impl Drop for KernelDatapath {
 }
 
 impl State {
-    fn follow(&mut self, table: &Arc<ForwardingTable>) -> Result<(), FastdpError> {
+    /// Writes a forwarding table to the BPF maps, together with the stale entries of graceful restart.
+    fn write_table(&mut self, table: &Arc<ForwardingTable>) -> Result<(), FastdpError> {
         let before = std::mem::replace(&mut self.table, self.ipsec.filter_table(table));
-        let said = tables(&KernelTable::new(&self.table));
+        let wanted_tables = tables(&KernelTable::new(&self.table));
         self.addresses.clear();
-        for (address, peer) in &said.neighbours {
+        for (address, peer) in &wanted_tables.neighbours {
             self.addresses.entry(*peer).or_default().push(*address);
         }
 
@@ -447,16 +449,16 @@ impl State {
             .chain(self.table.neighbours.values());
         let ending = ending.filter(|neighbour| needs_ipsec(neighbour) || is_weave(neighbour));
         let address = |neighbour: &Neighbour| {
-            let mut lanes = neighbour.tunnels.iter();
-            lanes.find_map(|params| params.remote_address())
+            let mut neighbour_tunnels = neighbour.tunnels.iter();
+            neighbour_tunnels.find_map(|params| params.remote_address())
         };
         let refused = ending
             .chain(others)
             .map(|other| (other.remote, address(other).map(|at| at.ip())));
 
-        let told = self
-            .graceful_restart
-            .update(said, refused.collect(), clock::now());
+        let tables_with_stale =
+            self.graceful_restart
+                .update(wanted_tables, refused.collect(), clock::now());
 
         let inside = self.table.neighbours.values();
         self.uids.extend(
@@ -465,14 +467,14 @@ impl State {
             }),
         );
         self.uids
-            .retain(|peer, _| told.next_hops.contains_key(peer));
-        self.fastdp.write_tables(told)
+            .retain(|peer, _| tables_with_stale.next_hops.contains_key(peer));
+        self.fastdp.write_tables(tables_with_stale)
     }
 }
 
 /// Returns the connection and its tunnel, if a special frame came from the tunnel address of the neighbour that it
 /// names, and is for us.
-fn by_wireguard<'t>(
+fn wireguard_tunnel_of<'t>(
     table: &'t ForwardingTable,
     metadata: &FrameMetadata,
 ) -> Option<(LinkId, &'t WireguardParams)> {
@@ -492,7 +494,7 @@ fn by_wireguard<'t>(
     (table.routes.short_ids.get(&short_id) == Some(&origin)).then_some((neighbour.link, params))
 }
 
-fn garbling(neighbour: &Neighbour) -> String {
+fn bad_checksum_message(neighbour: &Neighbour) -> String {
     format!(
         "VXLAN packets from {} have bad inner checksums, so that peer falls back to sleeve: try \
          'ethtool -K INTERFACE tx off' on its network interface",
@@ -501,18 +503,18 @@ fn garbling(neighbour: &Neighbour) -> String {
 }
 
 /// Returns the metadata that sends a frame of ours to a neighbour, if it has a fast datapath tunnel.
-fn label(us: PeerName, neighbour: &Neighbour) -> Option<FrameMetadata> {
+fn fastdp_metadata(us: PeerName, neighbour: &Neighbour) -> Option<FrameMetadata> {
     let params = neighbour.tunnels.fastdp()?;
     let address = ProbeEndpoint {
         remote: params.remote_address.ip(),
         local: params.local_ip,
         has_checksums: params.has_checksums,
     };
-    Some(label_to(us, neighbour, address))
+    Some(probe_metadata(us, neighbour, address))
 }
 
-/// The same inside kernel WireGuard.
-fn label_inside(state: &State, neighbour: &Neighbour) -> Option<FrameMetadata> {
+/// Returns the metadata that sends a frame of ours to a neighbour through kernel WireGuard, if that reaches it.
+fn wireguard_metadata(state: &State, neighbour: &Neighbour) -> Option<FrameMetadata> {
     let range = state.graceful_restart.tunnel_range?;
     let mut addresses = state.addresses.get(&neighbour.remote)?.iter();
     let address = ProbeEndpoint {
@@ -520,10 +522,14 @@ fn label_inside(state: &State, neighbour: &Neighbour) -> Option<FrameMetadata> {
         local: None,
         has_checksums: true,
     };
-    Some(label_to(state.table.us, neighbour, address))
+    Some(probe_metadata(state.table.us, neighbour, address))
 }
 
-const fn label_to(us: PeerName, neighbour: &Neighbour, address: ProbeEndpoint) -> FrameMetadata {
+const fn probe_metadata(
+    us: PeerName,
+    neighbour: &Neighbour,
+    address: ProbeEndpoint,
+) -> FrameMetadata {
     FrameMetadata {
         action: FrameAction::Probe,
         envelope: Envelope {

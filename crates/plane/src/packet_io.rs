@@ -61,10 +61,13 @@ pub(crate) struct PacketIo {
     /// Whether eBPF programs receive what is written to the TAP, so that frames need metadata.
     has_ebpf: bool,
     events: Sender,
+    /// When each tunnel last reported a too-big error, for rate limiting.
     too_big: Vec<((LinkId, Kind), Instant)>,
     /// The destinations that were reported lately, by a hash of the name. A collision costs only another report.
     reported: Vec<Option<(PeerName, Instant)>>,
-    complained: Option<Instant>,
+    /// When a malformed datagram was last logged.
+    malformed_logged_at: Option<Instant>,
+    /// When a failure to send or inject was last logged.
     failed: Option<Instant>,
 }
 
@@ -88,7 +91,7 @@ impl PacketIo {
             events,
             too_big,
             reported: vec![None; REPORTED_SLOTS],
-            complained: None,
+            malformed_logged_at: None,
             failed: None,
         }
     }
@@ -174,13 +177,13 @@ impl PacketIo {
             (true, false) => Fragmentation::DontFragment,
             (true, true) => Fragmentation::DontFragmentIgnorePmtu,
         };
-        let is_refusable = fragmentation != Fragmentation::Allowed;
+        let is_df_set = fragmentation != Fragmentation::Allowed;
         let is_batch = bytes.len() > size && fits && path.allows_gso;
 
         if is_batch || bytes.len() <= size {
             match group.send_with(fields(path), fragmentation, peer(path), bytes, size) {
                 Ok(()) => return self.counters.count_sent(count, bytes.len()),
-                Err(error) if is_refusable && is_too_big(&error) => {
+                Err(error) if is_df_set && is_too_big(&error) => {
                     if self.report_too_big(tunnel_id, path, group, size, count) {
                         return;
                     }
@@ -316,6 +319,7 @@ impl PacketIo {
         self.injected(written);
     }
 
+    /// Counts a write to the TAP, and logs a failure.
     fn injected(&mut self, written: io::Result<usize>) {
         self.counters.frames_injected.fetch_add(1, Relaxed);
         if let Err(error) = written {
@@ -426,7 +430,7 @@ impl PacketSink<Framings> for PacketIo {
     }
 
     fn report_malformed(&mut self, sender: PeerName, error: &dyn fmt::Display) {
-        if is_due(&mut self.complained) {
+        if is_due(&mut self.malformed_logged_at) {
             tracing::warn!(%sender, %error, "malformed datagram");
         }
     }

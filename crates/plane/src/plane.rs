@@ -65,7 +65,7 @@ pub use handover::Successor;
 /// The number of events that may wait for the control plane. Further events are dropped and counted.
 const EVENTS_MAX: usize = 1024;
 /// The interval between checks for stale entries that have expired in the BPF maps.
-const RENEWAL_PAUSE: Duration = Duration::from_millis(500);
+const EXPIRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The configuration of a data plane.
 #[derive(Debug, Clone)]
@@ -80,7 +80,8 @@ pub struct Config {
     pub name: PeerName,
     /// The number of TAP queues, at least one.
     pub queues: usize,
-    /// Whether flows are assigned to lanes, and arriving datagrams are sorted by them.
+    /// Whether flows are assigned to lanes (separate receive queues, selected by the outer TTL), and arriving
+    /// datagrams are sorted into them.
     pub has_lanes: bool,
     /// Whether the DSCP of a frame is copied to the outer header.
     pub copies_dscp: bool,
@@ -106,7 +107,7 @@ pub struct FastdpConfig {
     pub can_tunnel: bool,
     /// If set, the VXLAN port accepts only IPsec traffic, except from these trusted subnets.
     pub ipsec_exempt: Option<Vec<Cidr>>,
-    /// How long the kernel keeps forwarding to a neighbour whose daemon has ended without a farewell.
+    /// How long the kernel keeps forwarding to a neighbour whose daemon has ended without a shutdown notice.
     pub restart_grace: Duration,
 }
 
@@ -116,6 +117,7 @@ pub struct Plane {
     hairpin: HairpinWatch,
     /// The problems found at start.
     troubles: Vec<String>,
+    /// Why IPsec is unavailable, if it is wanted but missing.
     no_ipsec: Option<String>,
     /// Whether a connection is encrypted in Weave Net's way, so that missing IPsec matters.
     has_secretbox: AtomicBool,
@@ -129,10 +131,10 @@ pub struct Plane {
     probe_counters: Arc<Counters>,
     thread_counters: Vec<Arc<Counters>>,
     /// Whether the thread that expires stale BPF entries is running.
-    is_renewing: Arc<AtomicBool>,
+    is_expiry_running: Arc<AtomicBool>,
 }
 
-/// What a data plane is made of.
+/// The devices, sockets and eBPF programs from which a data plane is assembled.
 struct Parts {
     port_name: &'static str,
     taps: Vec<Tap>,
@@ -144,9 +146,13 @@ struct Parts {
 
 /// The resources for the threads that are not started yet.
 struct Work {
+    /// Two sets of handles for each TAP queue: one to transmit and one to receive.
     ports: Vec<PacketIo>,
-    of_streams: PacketIo,
-    news: Option<(BpfEvents, PacketIo)>,
+    /// The handles of the thread that reads the TCP tunnels.
+    tcp_tunnel_io: PacketIo,
+    /// The eBPF ring buffers, with the handles of the thread that reads them.
+    bpf_event_reader: Option<(BpfEvents, PacketIo)>,
+    /// The input queue of userspace WireGuard's handshake thread.
     inbox: Option<InputReceiver>,
 }
 
@@ -275,8 +281,8 @@ impl Plane {
         };
         let work = Work {
             ports,
-            of_streams: extra_port(),
-            news: bpf_events.map(|bpf_events| (bpf_events, extra_port())),
+            tcp_tunnel_io: extra_port(),
+            bpf_event_reader: bpf_events.map(|bpf_events| (bpf_events, extra_port())),
             inbox: inbox.flatten(),
         };
 
@@ -295,7 +301,7 @@ impl Plane {
             threads: Mutex::default(),
             probe_counters,
             thread_counters,
-            is_renewing: Arc::default(),
+            is_expiry_running: Arc::default(),
         };
         Ok((plane, events, work))
     }
@@ -304,8 +310,8 @@ impl Plane {
     fn run(&self, work: Work) -> io::Result<()> {
         let Work {
             ports,
-            of_streams,
-            news: bpf_events,
+            tcp_tunnel_io,
+            bpf_event_reader: bpf_events,
             inbox,
         } = work;
         let wants_lanes = self.shared.marks.has_lanes;
@@ -323,7 +329,7 @@ impl Plane {
         threads.push(threads::spawn_streams(
             &self.shared,
             next_waker,
-            of_streams,
+            tcp_tunnel_io,
         )?);
         if let Some((bpf_events, port)) = bpf_events {
             threads.push(bpf_events::spawn(&self.shared, bpf_events, port)?);
@@ -396,7 +402,7 @@ impl Plane {
         if let Some(kernel) = &self.shared.kernel {
             kernel.program(&table, &self.shared.events);
             self.shared.expire_wireguard_peers();
-            self.renew_later(kernel);
+            self.start_expiry_thread(kernel);
         }
     }
 
@@ -435,12 +441,15 @@ impl Plane {
     }
 
     /// Starts a thread that expires stale entries in the BPF maps and retries rejected updates.
-    fn renew_later(&self, kernel: &KernelDatapath) {
-        if kernel.next_deadline().is_none() || self.is_renewing.swap(true, Ordering::AcqRel) {
+    fn start_expiry_thread(&self, kernel: &KernelDatapath) {
+        if kernel.next_deadline().is_none() || self.is_expiry_running.swap(true, Ordering::AcqRel) {
             return;
         }
 
-        let (shared, is_renewing) = (Arc::downgrade(&self.shared), Arc::clone(&self.is_renewing));
+        let (shared, is_expiry_running) = (
+            Arc::downgrade(&self.shared),
+            Arc::clone(&self.is_expiry_running),
+        );
         let renew = move || {
             while let Some(shared) = shared.upgrade() {
                 let Some(kernel) = shared.kernel.as_ref().filter(|_| !shared.is_stopped()) else {
@@ -452,22 +461,24 @@ impl Plane {
                         shared.expire_wireguard_peers();
                     }
                 } else {
-                    is_renewing.store(false, Ordering::Release);
-                    // Another thread may have seen the flag set just now, and relied on this one.
-                    if kernel.next_deadline().is_none() || is_renewing.swap(true, Ordering::AcqRel)
+                    is_expiry_running.store(false, Ordering::Release);
+                    // Check again: another thread may have added a deadline just before the flag was cleared, and
+                    // started no thread because this one was still running.
+                    if kernel.next_deadline().is_none()
+                        || is_expiry_running.swap(true, Ordering::AcqRel)
                     {
                         return;
                     }
                 }
                 drop(shared);
-                std::thread::sleep(RENEWAL_PAUSE);
+                std::thread::sleep(EXPIRY_INTERVAL);
             }
         };
 
         let thread = std::thread::Builder::new().name("weft-renewal".to_owned());
         if let Err(error) = thread.spawn(renew) {
             tracing::warn!(%error, "cannot remove disconnected peers from the BPF maps");
-            self.is_renewing.store(false, Ordering::Release);
+            self.is_expiry_running.store(false, Ordering::Release);
         }
     }
 
@@ -499,7 +510,7 @@ impl Plane {
         self.streams.retain(|other| other != link);
         let socket = socket.filter(|_| self.shared.table.load().link(link).is_some());
         match socket.map(|socket| self.streams.add(link, socket)) {
-            // The peer has reset it already, because it has lost the link or asks for a new connection.
+            // The peer has already reset the connection, because it has lost the link or asks for a new connection.
             Some(Err(error)) if error.kind() == io::ErrorKind::NotConnected => {
                 tracing::info!(%error, "TCP tunnel closed");
             }

@@ -54,11 +54,12 @@ impl ProbeSender {
             return self.io.counters.count_drop(DropReason::AwaitingContact);
         };
 
-        // The control plane may have missed the last report, and would then never read the counters.
+        // Clear the activity flags. If the control plane missed the last `Busy` event, it would otherwise never read
+        // the counters, and the flags would stay set.
         hop.activity.reset();
-        let is_beyond = is_beyond(hop, probe);
-        if let Some(path_mtu_bytes) = self.would_be_cut(hop, probe) {
-            if !is_beyond {
+        let exceeds_known_mtu = exceeds_known_mtu(hop, probe);
+        if let Some(path_mtu_bytes) = self.would_be_fragmented(hop, probe) {
+            if !exceeds_known_mtu {
                 self.io
                     .report_for((link, kind), SleeveEvent::TooBig { path_mtu_bytes });
             }
@@ -99,7 +100,7 @@ impl ProbeSender {
         }
 
         let is_sent = batch.flush(|path, is_df, bytes, datagram_bytes| {
-            if is_beyond {
+            if exceeds_known_mtu {
                 port.send_oversized(&tunnel, path, bytes);
             } else {
                 port.send(&tunnel, path, is_df, bytes, datagram_bytes);
@@ -112,7 +113,7 @@ impl ProbeSender {
 
     /// Kernel WireGuard fragments instead of refusing a size. If it would fragment this probe, returns the largest
     /// packet in bytes that it sends whole on that path.
-    fn would_be_cut(&self, hop: &Hop<Framings>, probe: SleeveProbe) -> Option<usize> {
+    fn would_be_fragmented(&self, hop: &Hop<Framings>, probe: SleeveProbe) -> Option<usize> {
         let (true, Tunnel::Wireguard(tunnel)) = (probe.tests_size(), &*hop.tunnel) else {
             return None;
         };
@@ -148,9 +149,9 @@ fn unpadded(tunnel: &Arc<Tunnel>) -> Arc<Tunnel> {
     }
 }
 
-/// Returns whether a probe looks for more than its tunnel is known to carry. The discovery probe asks the kernel what
-/// it knows, so it does not.
-fn is_beyond(hop: &Hop<Framings>, probe: SleeveProbe) -> bool {
+/// Returns whether a probe is larger than its tunnel's known MTU. The discovery probe does not count: its purpose is
+/// to make the kernel report its path MTU.
+fn exceeds_known_mtu(hop: &Hop<Framings>, probe: SleeveProbe) -> bool {
     let frame_bytes = probe.frame_bytes();
     let known_bytes = hop.limits.mtu_bytes.saturating_add(ETHERNET_BYTES);
     probe.tests_size() && frame_bytes > known_bytes && frame_bytes != PMTU_DISCOVERY_BYTES

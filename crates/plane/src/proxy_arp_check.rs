@@ -47,15 +47,15 @@ impl ProxyArpCheck {
         now: Instant,
         send: &mut impl FnMut(FrameAction, &[u8]),
     ) -> Self {
-        let inquiry = Self {
+        let new_check = Self {
             reply: answer,
             due: now + PAUSE,
             checks: 0,
         };
-        let mut question = inquiry.question();
-        question[DESTINATION].copy_from_slice(&answer.mac.0);
-        send(FrameAction::AsFromBridge, &question);
-        inquiry
+        let mut original_request = new_check.original_request();
+        original_request[DESTINATION].copy_from_slice(&answer.mac.0);
+        send(FrameAction::AsFromBridge, &original_request);
+        new_check
     }
 
     /// Advances the check. `owner` is the MAC address that has answered for the IP address since the proxy reply, if
@@ -73,7 +73,7 @@ impl ProxyArpCheck {
                 send(FrameAction::ForBridge, &self.correction(owner))
             }
             None if self.checks == 0 => {
-                send(FrameAction::AsFromBridge, &self.question());
+                send(FrameAction::AsFromBridge, &self.original_request());
                 if is_arp {
                     send(FrameAction::ForBridge, &self.probe());
                 }
@@ -90,7 +90,8 @@ impl ProxyArpCheck {
         self.reply.request[SOURCE.end] == 8
     }
 
-    fn question(&self) -> Vec<u8> {
+    /// Returns a copy of the original ARP request or neighbour solicitation.
+    fn original_request(&self) -> Vec<u8> {
         let bytes = if self.is_arp() {
             TARGET.end
         } else {
@@ -102,7 +103,7 @@ impl ProxyArpCheck {
     /// Builds an ARP probe from the former owner, so that a local owner's reply passes the eBPF programs
     /// (RFC 5227, 2.1.1).
     fn probe(&self) -> Vec<u8> {
-        let mut frame = self.question();
+        let mut frame = self.original_request();
         frame[SOURCE].copy_from_slice(&self.reply.mac.0);
         frame[SENDER_MAC].copy_from_slice(&self.reply.mac.0);
         frame[SENDER].fill(0);
@@ -112,7 +113,7 @@ impl ProxyArpCheck {
     /// Builds a gratuitous ARP for the requester only: Linux ignores any other reply for a second. Its source is the
     /// former owner, which the bridge has already learned on our port.
     fn correction(&self, owner: MacAddr) -> Vec<u8> {
-        let mut frame = self.question();
+        let mut frame = self.original_request();
         frame.copy_within(SOURCE, DESTINATION.start);
         frame[SOURCE].copy_from_slice(&self.reply.mac.0);
         frame[OPERATION] = REPLY;
@@ -145,12 +146,12 @@ mod tests {
         for silent_looks in 1..CHECKS {
             let (start, mut sent) = (crate::clock::now(), Vec::new());
             let mut send = |_, frame: &[u8]| sent.push(frame.to_vec());
-            let mut inquiry = ProxyArpCheck::begin(answer, start, &mut send);
+            let mut new_check = ProxyArpCheck::begin(answer, start, &mut send);
             for _ in 0..silent_looks {
-                assert!(inquiry.advance(None, inquiry.due, &mut send));
+                assert!(new_check.advance(None, new_check.due, &mut send));
             }
-            assert!(inquiry.due < start + Duration::from_secs(1));
-            assert!(!inquiry.advance(Some(HEIR), inquiry.due, &mut send));
+            assert!(new_check.due < start + Duration::from_secs(1));
+            assert!(!new_check.advance(Some(HEIR), new_check.due, &mut send));
             let to: Vec<&[u8]> = sent.iter().map(|frame| &frame[DESTINATION]).collect();
             assert_eq!(to, [FORMER.0, [0xff; 6], [0xff; 6], ASKER.0]);
             assert_eq!(sent[3][SENDER_MAC], HEIR.0);

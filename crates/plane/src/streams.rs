@@ -50,11 +50,11 @@ pub(crate) struct Stream {
 /// The TCP connections of all TCP tunnels.
 pub(crate) struct Streams {
     by_link: ArcSwap<BTreeMap<LinkId, Arc<Stream>>>,
-    /// The last token that was assigned. Its lock orders all changes and the events that report them.
+    /// The last epoll token that was assigned. This mutex also orders all changes and the events that report them.
     changes: Mutex<u64>,
     epoll: OwnedFd,
     events: Sender,
-    /// What has been sent and dropped. A queued record leaves on whichever thread comes next.
+    /// The counters of sent and dropped datagrams. They are shared, because any thread may write a queued record.
     pub(crate) counters: Arc<Counters>,
 }
 
@@ -100,12 +100,12 @@ impl Streams {
         Ok(())
     }
 
-    /// Closes the connections of all links for which `stays` is false, without an event.
-    pub(crate) fn retain(&self, stays: impl Fn(LinkId) -> bool) {
+    /// Closes the connections of all links for which `should_keep` is false, without an event.
+    pub(crate) fn retain(&self, should_keep: impl Fn(LinkId) -> bool) {
         let _changing = lock(&self.changes);
-        if !self.by_link.load().keys().all(|link| stays(*link)) {
+        if !self.by_link.load().keys().all(|link| should_keep(*link)) {
             let mut all = BTreeMap::clone(&self.by_link.load());
-            all.retain(|link, _| stays(*link));
+            all.retain(|link, _| should_keep(*link));
             self.by_link.store(Arc::new(all));
         }
     }
@@ -178,7 +178,8 @@ impl Streams {
             }
 
             for token in events.drain(..).map(|event| event.data.u64()) {
-                // A connection is published just after it is registered.
+                // `add` registers a connection with epoll just before it stores it in `by_link`. The lock waits for
+                // that.
                 let _changing = lock(&self.changes);
                 let has_token = |stream: &&Arc<Stream>| stream.token == token;
                 if ready.iter().find(has_token).is_none() {

@@ -213,7 +213,8 @@ fn work(
     Ok(())
 }
 
-/// Gives a turn to each direction that has work, and then polls. The poll blocks if no work is left.
+/// Runs one batch in each direction (receive, transmit) that has work, and then polls. The poll blocks if no work is
+/// left.
 fn run_turns(
     shared: &Shared,
     poller: &Poller,

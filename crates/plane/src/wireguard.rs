@@ -110,7 +110,7 @@ pub(crate) struct Wireguard {
     pub(crate) fallback_reason: Option<String>,
     backend: Backend,
     state: Mutex<State>,
-    /// For each neighbour's address, the local address that it knows us by.
+    /// For each neighbour's underlay address, the local source address that the neighbour expects.
     locals: ArcSwap<HashMap<IpAddr, IpAddr>>,
     /// Whether userspace WireGuard is to end, or the kernel's interface is removed.
     is_stopped: AtomicBool,
@@ -121,7 +121,7 @@ enum Backend {
     Kernel(Box<kernel::Interface>),
 }
 
-/// What a [`Wireguard`] is made of; with userspace WireGuard also what its thread is to take.
+/// The backend and sockets of a [`Wireguard`], and for userspace WireGuard the input queue of its handshake thread.
 struct Parts(Backend, Sockets, Option<InputReceiver>);
 
 impl Parts {
@@ -154,9 +154,9 @@ impl Parts {
 struct State {
     peers: WireguardPeers,
     /// The encryptor and the history of pre-shared keys of each link.
-    sealers: BTreeMap<LinkId, (Encryptor, KeyHistory)>,
+    encryptors: BTreeMap<LinkId, (Encryptor, KeyHistory)>,
     table: Arc<ForwardingTable>,
-    /// Where `wg` finds userspace WireGuard.
+    /// The socket through which the `wg` tool inspects userspace WireGuard.
     socket: Option<UapiSocket>,
 }
 
@@ -216,8 +216,8 @@ impl Wireguard {
         let Parts(backend, sockets, inbox) = parts;
         let range = config.range;
         let state = State {
-            peers: WireguardPeers::with_lingering(key, backend.left()),
-            sealers: BTreeMap::new(),
+            peers: WireguardPeers::with_lingering(key, backend.leftover_peers()),
+            encryptors: BTreeMap::new(),
             table: Arc::default(),
             socket: config
                 .socket
@@ -293,8 +293,8 @@ impl Wireguard {
     ) -> T {
         let mut state = lock(&self.state);
         state.table = Arc::clone(table);
-        self.follow(&mut state, Vec::new());
-        then(&|link| Some(state.sealers.get(&link)?.0.clone()))
+        self.sync_peers(&mut state, Vec::new());
+        then(&|link| Some(state.encryptors.get(&link)?.0.clone()))
     }
 
     /// Repairs changes to the kernel's interface and retries rejected updates. Returns an error if that requires a
@@ -316,7 +316,7 @@ impl Wireguard {
             Ok(Some(peers)) => {
                 let there = peers.iter().map(|peer| PublicKey(peer.key)).collect();
                 let foreign = state.peers.reconcile(&there);
-                self.follow(&mut state, foreign);
+                self.sync_peers(&mut state, foreign);
             }
             // The next daemon uses userspace WireGuard, and reports why.
             Err(error) if error.is_unsafe() => {
@@ -342,12 +342,14 @@ impl Wireguard {
             .peers
             .expire_lingering(|ip| served.contains(&ip.into()));
         // A peer that is not removed here is later removed as foreign.
-        if let Err(error) = tell_kernel(interface, &changes) {
+        if let Err(error) = update_kernel_peers(interface, &changes) {
             tracing::warn!(%error, "kernel WireGuard rejected the configuration");
         }
     }
 
-    fn follow(&self, state: &mut State, foreign: Vec<PublicKey>) {
+    /// Updates the interface's peers and address from `state.table`. `foreign` lists peers that Weft did not
+    /// configure, which are removed.
+    fn sync_peers(&self, state: &mut State, foreign: Vec<PublicKey>) {
         let table = &state.table;
         let mut changes = state.peers.update(table);
         changes.removed.extend(foreign);
@@ -363,7 +365,7 @@ impl Wireguard {
                 let ours = owners.find(|(_, peer)| **peer == table.us);
                 let address = ours.map(|(id, _)| self.interface.range.address(*id));
                 let done = [
-                    tell_kernel(interface, &changes),
+                    update_kernel_peers(interface, &changes),
                     interface.set_address(address),
                 ];
                 if done[0].is_err() {
@@ -379,17 +381,17 @@ impl Wireguard {
             return;
         }
         let links: BTreeSet<LinkId> = state.peers.iter().map(|(link, _)| link).collect();
-        state.sealers.retain(|link, _| links.contains(link));
+        state.encryptors.retain(|link, _| links.contains(link));
         let now = clock::now();
         for change in &changes.changed {
             if let (Some(encryptor), Some(preshared)) =
-                (self.backend.sealer(&change.key), &change.preshared)
+                (self.backend.encryptor_for(&change.key), &change.preshared)
             {
                 // A recreated peer has a new encryptor.
-                let known = state.sealers.remove(&change.link);
-                let mut ages = known.map(|(_, ages)| ages).unwrap_or_default();
-                ages.note(preshared.number, now.unix);
-                state.sealers.insert(change.link, (encryptor, ages));
+                let known = state.encryptors.remove(&change.link);
+                let mut key_ages = known.map(|(_, key_ages)| key_ages).unwrap_or_default();
+                key_ages.note(preshared.number, now.unix);
+                state.encryptors.insert(change.link, (encryptor, key_ages));
             }
         }
 
@@ -425,17 +427,17 @@ impl Wireguard {
         let state = lock(&self.state);
         let now = clock::now().unix;
         let session = |(link, key): (LinkId, PublicKey)| {
-            let (encryptor, ages) = state.sealers.get(&link)?;
+            let (encryptor, key_ages) = state.encryptors.get(&link)?;
             let (endpoint, shaken) = match encryptor {
-                Encryptor::Userspace(lane) => (
-                    lane.endpoint().map(|at| at.address),
+                Encryptor::Userspace(userspace_peer) => (
+                    userspace_peer.endpoint().map(|at| at.address),
                     userspace_handshakes.get(&key).copied(),
                 ),
                 Encryptor::Kernel => kernel_peers
                     .get(&key.0)
                     .map(|peer| (peer.endpoint, peer.last_handshake))?,
             };
-            let key = shaken.and_then(|shaken| ages.in_force_at(shaken));
+            let key = shaken.and_then(|shaken| key_ages.in_force_at(shaken));
             let session = WireguardSession {
                 endpoint,
                 handshake_age: shaken.map(|at| now.saturating_sub(at)),
@@ -457,7 +459,7 @@ impl EngineIo for &Wireguard {
             Output::Send { to, message } | Output::SendCookie { to, message, .. } => {
                 (to.address, message)
             }
-            // Heartbeats are sent again; nothing waits for a session.
+            // No packets are queued while a session is missing; heartbeats are simply sent again.
             Output::SendStaged => return,
             // The tunnel's state machine reports a lost path, and names the peer.
             Output::Notice(notice) => return tracing::debug!("{notice}"),
@@ -474,8 +476,8 @@ impl EngineIo for &Wireguard {
 }
 
 impl Backend {
-    /// Returns the peers that it has from a killed daemon, and their addresses.
-    fn left(&self) -> Vec<(PublicKey, Ipv4Addr)> {
+    /// Returns the peers that a killed daemon left on the kernel's interface, and their tunnel addresses.
+    fn leftover_peers(&self) -> Vec<(PublicKey, Ipv4Addr)> {
         let Self::Kernel(interface) = self else {
             return Vec::new();
         };
@@ -485,14 +487,15 @@ impl Backend {
             .collect()
     }
 
-    fn sealer(&self, key: &PublicKey) -> Option<Encryptor> {
+    fn encryptor_for(&self, key: &PublicKey) -> Option<Encryptor> {
         match self {
             Self::Engine(engine) => engine.device().shared_peer(key).map(Encryptor::Userspace),
             Self::Kernel(_) => Some(Encryptor::Kernel),
         }
     }
 
-    /// Lets `wg` see userspace WireGuard; the kernel's it finds by itself.
+    /// Opens the socket through which the `wg` tool inspects userspace WireGuard. For kernel WireGuard the tool needs
+    /// none.
     fn show(&self, path: PathBuf, port: u16) -> Option<UapiSocket> {
         let Self::Engine(engine) = self else {
             return None;
@@ -505,7 +508,10 @@ impl Backend {
     }
 }
 
-fn tell_kernel(interface: &kernel::Interface, changes: &PeerDiffs) -> Result<(), WireguardError> {
+fn update_kernel_peers(
+    interface: &kernel::Interface,
+    changes: &PeerDiffs,
+) -> Result<(), WireguardError> {
     let removed = changes.removed.iter().map(|key| PeerUpdate {
         key: key.0,
         is_removed: true,

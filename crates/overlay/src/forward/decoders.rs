@@ -25,8 +25,9 @@ use crate::wireguard::framing::{BadPacket, WireguardTunnel};
 pub struct SleeveDecoder<'p> {
     plan: &'p CompiledTable<Framings>,
     from: SocketAddr,
-    /// The link whose TCP tunnel they came through.
+    /// The link on whose TCP tunnel the datagrams arrived, or `None` for UDP.
     stream: Option<LinkId>,
+    /// The tunnel of the previous datagram, cached to save a lookup.
     last: Option<(&'p Hop<Framings>, &'p SleeveTunnel)>,
 }
 
@@ -105,8 +106,9 @@ impl<'p> Decoder<'p, Framings> for SleeveDecoder<'p> {
     }
 }
 
-/// Decrypts a datagram that may have left before the peer knew of the new link. The key ids of two links can be equal,
-/// and a failed attempt spoils the bytes, so the second attempt needs a copy.
+/// Decrypts a datagram with the keys of the current link, or else with those of the link that it replaced: the peer
+/// may have sent it before it knew of the new link. The key ids of two links can be equal, and a failed attempt
+/// overwrites the bytes, so the second attempt needs a copy.
 #[cold]
 fn open_after_replacement(
     tunnel: &SleeveTunnel,
@@ -151,6 +153,7 @@ pub struct WireguardDecoder<'p, 'e, H: HandshakeHandler> {
     inbound: &'e mut Inbound,
     from: Endpoint,
     now: Duration,
+    /// The peer and tunnel of the previous datagram, cached to save a lookup.
     last: Option<(PublicKey, &'p Hop<Framings>, &'p WireguardTunnel)>,
 }
 

@@ -108,7 +108,8 @@ impl Framing for Framings {
     fn seal(&self, tunnel: &Tunnel, is_df: bool, datagram: &mut [u8]) -> bool {
         match tunnel {
             Tunnel::Sleeve(tunnel) => self.sleeve.seal(tunnel, is_df, datagram),
-            // UDP probes overtake what queues in the stream. In their sequence space, that would count as replayed.
+            // Use the non-DF sequence space. UDP probes use the DF space and overtake datagrams that wait in the TCP
+            // stream, which the receiver would then reject as replayed.
             Tunnel::Tcp(tunnel) => self.sleeve.seal(tunnel, false, datagram),
             Tunnel::Wireguard(tunnel) => self.wireguard.seal(tunnel, is_df, datagram),
         }

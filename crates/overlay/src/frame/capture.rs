@@ -37,7 +37,7 @@ pub struct CapturePath<F: Framing> {
     egress: Egress<F>,
     /// The last unicast decision of this batch: source, destination, peer, next hop.
     recent: Option<(MacAddr, MacAddr, PeerName, NextHop)>,
-    /// The last destination that was reported in this batch.
+    /// The last destination peer that was passed to [`PacketSink::sent_to`] in this batch.
     reported: Option<PeerName>,
 }
 
@@ -265,6 +265,7 @@ fn clamp<F: Framing>(table: &CompiledTable<F>, verdict: CaptureVerdict<'_>, fram
     }
 }
 
+/// Decides how to forward a captured frame, and learns its source MAC address as local.
 fn decide_and_learn<'p, F: Framing>(
     table: &'p CompiledTable<F>,
     macs: &RwLock<MacTable>,

@@ -29,7 +29,7 @@ pub struct UdpPath {
     pub exceeds_kernel_mtu: bool,
     /// Whether probes showed that datagrams sent in UDP GSO batches get through.
     pub allows_gso: bool,
-    /// The marks of the datagrams. They are set for each frame, and are the default in a table.
+    /// The traffic class and queue of the datagrams. They are set for each frame; a compiled table holds the default.
     pub marks: Marks,
 }
 

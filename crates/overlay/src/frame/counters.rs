@@ -59,15 +59,16 @@ pub enum DropReason {
     CounterExhausted,
     /// An event for the control plane found its queue full.
     EventQueueFull,
-    /// The send queue of a TCP tunnel is full, or a flow has had a standing queue in it.
+    /// The send queue of a TCP tunnel is full, or a flow's delay in that queue stayed too high.
     TcpQueueFull,
     /// The frame failed the reverse-path check: it came from a neighbour that is not on the path from its origin.
     ReversePath,
-    /// The queue of frames to send is full, and the frame's flow has the largest part of it.
+    /// The send queue is full, and the frame's flow occupies the largest part of it.
     QueueFull,
-    /// The frame's flow has had a standing queue on this host, and does not understand congestion marks.
+    /// CoDel dropped the frame: its flow's queueing delay on this host stayed too high, and the flow does not support
+    /// ECN.
     QueueDelay,
-    /// The datagram's lane has had a standing queue on this host.
+    /// CoDel dropped the datagram: the delay in its receive queue ([lane](crate::frame::lanes)) stayed too high.
     ReceiveDelay,
     /// A router has marked the outer header, and the frame's transport does not understand congestion marks.
     CongestionMark,
@@ -216,7 +217,7 @@ pub struct LinkCounters {
     received: Volume,
     /// Tracks for how long this link's datagrams have been failing to decrypt.
     pub(crate) undecryptable: FailureStreak,
-    /// When each lane to the neighbour last carried a bulk flow.
+    /// When each [lane](crate::frame::lanes) (receive queue) at the neighbour last carried a bulk flow.
     pub(crate) lanes: LaneUsage,
 }
 
@@ -226,7 +227,7 @@ pub struct LinkCounters {
 struct Volume {
     packets: AtomicU64,
     bytes: AtomicU64,
-    /// When the last one came, by the threads' clock; of what is received only.
+    /// When the last frame arrived, on the data-plane threads' clock. Not set for the sending direction.
     last_millis: AtomicU64,
 }
 

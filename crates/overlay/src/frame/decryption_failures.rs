@@ -1,11 +1,12 @@
-//! Tells decryption failures that last from those of a connection's start or end.
+//! Distinguishes persistent decryption failures from the brief ones at the start or end of a connection.
 //!
 //! A sleeve datagram names its sender but not its connection. While two peers replace one connection by another, as when
 //! they dial each other at once, each receives a few datagrams that have the key of the other connection.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Failures in so many different seconds are reported. Both ends agree on a connection within a few round trips.
+/// Failures are reported once they have occurred in this many different seconds. Both ends agree on a connection
+/// within a few round trips.
 const LASTING_SECONDS: u64 = 5;
 /// A streak ends after this time without a failure. It is longer than the interval of an idle tunnel's probes.
 const GAP_SECONDS: u64 = 30;

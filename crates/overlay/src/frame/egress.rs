@@ -153,7 +153,7 @@ pub struct Egress<F: Framing> {
     victim: usize,
     /// A buffer for one segment that must be fragmented, or quoted in an ICMP error.
     scratch: Box<[u8]>,
-    /// The lanes of the flows that this thread sends.
+    /// The [lane](crate::frame::lanes) (receive queue at the neighbour) of each flow that this thread sends.
     pub(crate) lanes: LaneTable,
 }
 
@@ -255,8 +255,9 @@ impl<F: Framing> Egress<F> {
             Queueing::None => Queue::Default,
             Queueing::Flows => Queue::Flow(hash() as u16),
             Queueing::Lanes => {
-                let (lane, has_moved) = self.lanes.assign(hash(), frame.len(), &hop.counters.lanes);
-                if has_moved {
+                let (lane, has_changed_lane) =
+                    self.lanes.assign(hash(), frame.len(), &hop.counters.lanes);
+                if has_changed_lane {
                     // The flow's earlier frames must leave first.
                     self.flush(counters, sink);
                 }
@@ -277,6 +278,7 @@ impl<F: Framing> Egress<F> {
         self.taken = 0;
     }
 
+    /// Appends a frame, or each segment of a GSO frame, to its batch.
     fn append_all<O: PacketSink<F>>(
         &mut self,
         context: &mut SendContext<'_, F, O>,
@@ -307,6 +309,7 @@ impl<F: Framing> Egress<F> {
         }
     }
 
+    /// Splits a frame, or each segment of a GSO frame, into IP fragments and appends them to their batch.
     fn append_fragments<O: PacketSink<F>>(
         &mut self,
         context: &mut SendContext<'_, F, O>,
@@ -424,6 +427,7 @@ struct SendContext<'a, F: Framing, O> {
     sink: &'a mut O,
 }
 
+/// Sends the datagrams of one batch, and reports if the tunnel ran out of sequence numbers.
 fn flush_batch<F: Framing>(
     gso: &mut GsoBatch<F>,
     counters: &Counters,

@@ -40,15 +40,15 @@ pub struct Fib {
 /// The FIB entry of one peer.
 #[derive(Debug, Default)]
 struct FibEntry {
-    /// Whether the routes list it.
-    is_listed: bool,
+    /// Whether the peer is in [`Routes::peers`].
+    is_in_routes: bool,
     /// The peer itself as a next hop, if it is one.
     hop: Option<NextHop>,
-    /// The hop towards it.
+    /// The unicast next hop towards the peer.
     next: Option<NextHop>,
-    /// The hops that get a copy of its broadcasts.
+    /// The neighbours that get a copy of the peer's broadcasts.
     flood_hops: Box<[NextHop]>,
-    /// The neighbours from which its frames are accepted.
+    /// The neighbours from which the peer's frames are accepted.
     reverse_path: ReversePath,
 }
 
@@ -69,7 +69,7 @@ impl Fib {
             fib.add_hop(peer);
         }
         for &peer in &routes.peers {
-            fib.peers.entry(peer).or_default().is_listed = true;
+            fib.peers.entry(peer).or_default().is_in_routes = true;
         }
 
         for (&peer, &hop) in &routes.unicast {
@@ -120,8 +120,9 @@ impl Fib {
         self.peers.get(&origin).map_or(&[], |way| &way.flood_hops)
     }
 
-    fn listed(&self, peer: PeerName) -> Option<&FibEntry> {
-        self.peers.get(&peer).filter(|way| way.is_listed)
+    /// Returns the entry of a peer that is in [`Routes::peers`].
+    fn known_peer(&self, peer: PeerName) -> Option<&FibEntry> {
+        self.peers.get(&peer).filter(|way| way.is_in_routes)
     }
 }
 
@@ -231,7 +232,7 @@ pub fn decide_received<'w, S>(
 
     match class {
         FrameKind::Traffic => {}
-        // Routes learn of a neighbour a moment after its tunnel wants to be established.
+        // Accepted without a route: a new neighbour's heartbeats arrive a moment before the routes include it.
         FrameKind::Special(special) if origin == via && destination == fib.us => {
             return ReceiveVerdict::Special(special);
         }
@@ -240,7 +241,7 @@ pub fn decide_received<'w, S>(
         }
     }
 
-    let (Some(from), Some(to)) = (fib.listed(origin), fib.listed(destination)) else {
+    let (Some(from), Some(to)) = (fib.known_peer(origin), fib.known_peer(destination)) else {
         return ReceiveVerdict::Drop(DropReason::UnknownPeer);
     };
     if origin == fib.us {
@@ -249,7 +250,8 @@ pub fn decide_received<'w, S>(
 
     let is_from_parent = from.reverse_path.is_parent(via);
     if destination != fib.us {
-        // The last hop cannot close a loop, unless the destination floods the frame and we then pass it on.
+        // Relaying straight to the destination cannot cause a loop, whichever neighbour brought the frame. The
+        // exception is that the destination floods the frame and we forward floods of that origin.
         let may_relay =
             is_from_parent || to.reverse_path.is_parent(destination) && from.flood_hops.is_empty();
         return match to.next {
@@ -262,8 +264,8 @@ pub fn decide_received<'w, S>(
 
     if !is_from_parent && via != origin {
         // An origin that is our neighbour sends us its own copy.
-        let is_surplus = ethernet.destination().is_group() && from.reverse_path.is_parent(origin);
-        if is_surplus || !from.reverse_path.accepts_alternate(via, now_millis) {
+        let is_duplicate = ethernet.destination().is_group() && from.reverse_path.is_parent(origin);
+        if is_duplicate || !from.reverse_path.accepts_alternate(via, now_millis) {
             return ReceiveVerdict::Drop(DropReason::ReversePath);
         }
     }

@@ -28,7 +28,9 @@ pub struct Fragmenter {
     /// Where the payload begins in the packet.
     payload_at: usize,
     payload_bytes: usize,
+    /// The payload size of each fragment but the last, a multiple of 8.
     piece_bytes: usize,
+    /// The offset in the payload at which the next fragment begins.
     next: usize,
     version: Version,
 }
@@ -45,8 +47,9 @@ enum Version {
     },
 }
 
-/// Returns an identification by which consecutive packets differ, while identical ones may safely be mixed. A checksum
-/// would not do: the sum over a UDP datagram that includes its checksum is always the same.
+/// Derives an IP identification from the payload, so that different packets get different ones. Identical packets
+/// share one, and mixing their fragments is harmless. A checksum would not do: the sum over a UDP datagram that
+/// includes its checksum is always the same.
 fn identification_of(payload: &[u8]) -> u32 {
     let mut hasher = DefaultHasher::new();
     hasher.write(payload);

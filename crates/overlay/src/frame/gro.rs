@@ -13,7 +13,7 @@ use wire::ethernet::{
 
 use crate::frame::segment::{Gso, NEEDS_CHECKSUM, VnetHeader, to_u16};
 
-/// Flows open for merging at the same time; more make the oldest go out earlier.
+/// The number of flows that can be coalesced at the same time. One more flow flushes the oldest.
 const FLOWS: usize = 8;
 /// The maximum number of frames in one coalesced frame, which is the kernel's limit for UDP.
 pub const PARTS_MAX: usize = 64;
@@ -37,13 +37,16 @@ struct FlowKey {
 #[derive(Debug, Clone, Copy)]
 struct Candidate {
     key: FlowKey,
+    /// The offset of the TCP or UDP header.
     transport: usize,
+    /// The length of all headers, which is the offset of the payload.
     headers: usize,
     /// Payload bytes.
     payload: usize,
     sequence: u32,
+    /// The IPv4 identification.
     id: u16,
-    /// Ends a GSO frame.
+    /// Whether the TCP flag PSH is set, which ends a GSO frame.
     is_push: bool,
     is_mergeable: bool,
 }
@@ -144,6 +147,7 @@ struct Flow {
     bytes: usize,
     next_sequence: u32,
     last_id: u16,
+    /// The value of [`GroCoalescer::clock`] when the flow began. The lowest is the oldest.
     age: u64,
 }
 
@@ -155,6 +159,7 @@ pub struct GroCoalescer {
     spare: Vec<Vec<Range<usize>>>,
     merge_udp: bool,
     bytes_max: usize,
+    /// Counts the flows that were begun, to order them by age.
     clock: u64,
 }
 
@@ -229,6 +234,7 @@ impl GroCoalescer {
         }
     }
 
+    /// Removes a flow and passes its frame to `inject`.
     fn emit(&mut self, index: usize, arena: &mut [u8], inject: &mut impl Inject) {
         let mut flow = self.flows.remove(index);
         let header = if flow.parts.len() == 1 {
@@ -274,7 +280,7 @@ impl Flow {
         is_network_same && is_transport_same
     }
 
-    /// Adds a frame `accepts` agreed to; true when nothing can follow it.
+    /// Appends a frame that [`Self::accepts`] allowed. Returns true if the GSO frame is now complete.
     fn append(&mut self, next: &Candidate, range: Range<usize>) -> bool {
         self.parts.push(range.start + next.headers..range.end);
         self.bytes += next.payload;

@@ -9,10 +9,10 @@ use std::net::SocketAddr;
 
 /// The number of burst datagrams on which one verdict is based.
 const WINDOW_DATAGRAMS: u64 = 4096;
-/// Smaller datagrams are no bulk.
+/// Smaller datagrams do not count as bulk traffic.
 const FULL_SIZE_BYTES: usize = 1000;
-/// Complaints are at least this far apart, in milliseconds.
-const COMPLAINT_PAUSE_MILLIS: u64 = 600_000;
+/// The minimum interval between two warnings, in milliseconds.
+const WARNING_INTERVAL_MILLIS: u64 = 600_000;
 
 /// The result of one receive call: one datagram, or several that GRO coalesced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -37,11 +37,12 @@ pub struct GroFailure {
 /// Monitors the effectiveness of GRO on one thread's sockets.
 #[derive(Debug, Default)]
 pub struct GroMonitor {
-    /// Sender and size of the batch under way.
+    /// The sender and datagram size of the current burst.
     burst: Option<(SocketAddr, usize)>,
     datagrams: u64,
     buffers: u64,
-    said_millis: Option<u64>,
+    /// When the last warning was logged.
+    warned_at_millis: Option<u64>,
 }
 
 impl GroMonitor {
@@ -81,14 +82,15 @@ impl GroMonitor {
         if datagrams * 4 >= buffers * 5 {
             return None;
         }
-        let said = self.said_millis;
-        let is_worth_saying = said.is_none_or(|said| now_millis - said >= COMPLAINT_PAUSE_MILLIS);
-        if is_worth_saying {
-            self.said_millis = Some(now_millis);
+        let last_warning = self.warned_at_millis;
+        let is_warning_due = last_warning
+            .is_none_or(|last_warning| now_millis - last_warning >= WARNING_INTERVAL_MILLIS);
+        if is_warning_due {
+            self.warned_at_millis = Some(now_millis);
         }
         Some(GroFailure {
             datagrams,
-            should_log: is_worth_saying,
+            should_log: is_warning_due,
         })
     }
 }

@@ -17,7 +17,7 @@ use crate::frame::segment::GsoLayout;
 
 /// The maximum number of datagrams in one GSO call (the limit of older kernels).
 pub const RUN_DATAGRAMS_MAX: usize = 64;
-/// Room for what one call takes.
+/// The buffer size, which is enough for the largest GSO send call.
 const BATCH_BYTES: usize = 65_536;
 
 /// The error for a frame that does not fit into one datagram.
@@ -34,14 +34,15 @@ pub struct GsoBatch<F: Framing> {
     ends: Vec<usize>,
     /// Where the unfinished datagram ends; equal to its start when there is none.
     filled: usize,
+    /// The number of frames in the unfinished datagram.
     frames: usize,
-    task: Option<Task<F>>,
-    /// A datagram was dropped because no number was left for it.
+    assignment: Option<Assignment<F>>,
+    /// A datagram was dropped because no sequence number was left for it.
     is_exhausted: bool,
 }
 
 /// The tunnel and path that a batch is assigned to.
-struct Task<F: Framing> {
+struct Assignment<F: Framing> {
     framing: F,
     tunnel: Arc<F::Tunnel>,
     layout: Layout,
@@ -49,7 +50,7 @@ struct Task<F: Framing> {
     is_df: bool,
 }
 
-impl<F: Framing> Task<F> {
+impl<F: Framing> Assignment<F> {
     /// Returns the length of a datagram with `body_bytes` of frames and frame headers.
     fn datagram_bytes(&self, body_bytes: usize) -> usize {
         self.layout.head_bytes + body_bytes + F::tail_bytes(&self.tunnel, body_bytes)
@@ -75,28 +76,28 @@ impl<F: Framing> GsoBatch<F> {
             ends: Vec::with_capacity(RUN_DATAGRAMS_MAX),
             filled: 0,
             frames: 0,
-            task: None,
+            assignment: None,
             is_exhausted: false,
         }
     }
 
     /// Returns whether the batch is assigned to this tunnel, DF setting and queue.
     pub fn is_assigned_to(&self, tunnel: &Arc<F::Tunnel>, is_df: bool, queue: Queue) -> bool {
-        self.task.as_ref().is_some_and(|task| {
-            (task.is_df, task.path.marks.queue) == (is_df, queue)
-                && Arc::ptr_eq(&task.tunnel, tunnel)
+        self.assignment.as_ref().is_some_and(|assignment| {
+            (assignment.is_df, assignment.path.marks.queue) == (is_df, queue)
+                && Arc::ptr_eq(&assignment.tunnel, tunnel)
         })
     }
 
     /// Returns the traffic class of the batch's datagrams, if it is assigned.
     pub fn traffic_class(&self) -> Option<u8> {
-        Some(self.task.as_ref()?.path.marks.traffic_class)
+        Some(self.assignment.as_ref()?.path.marks.traffic_class)
     }
 
     /// Returns the link and tunnel that the batch is assigned to, if any.
     pub fn tunnel(&self) -> Option<(LinkId, Arc<F::Tunnel>)> {
-        let task = self.task.as_ref()?;
-        Some((task.path.link, Arc::clone(&task.tunnel)))
+        let assignment = self.assignment.as_ref()?;
+        Some((assignment.path.link, Arc::clone(&assignment.tunnel)))
     }
 
     /// Returns the number of finished datagrams.
@@ -106,7 +107,7 @@ impl<F: Framing> GsoBatch<F> {
 
     /// Assigns an empty batch to a tunnel and path.
     pub fn begin(&mut self, framing: &F, tunnel: &Arc<F::Tunnel>, path: UdpPath, is_df: bool) {
-        self.task = Some(Task {
+        self.assignment = Some(Assignment {
             framing: framing.clone(),
             tunnel: Arc::clone(tunnel),
             layout: F::layout(tunnel),
@@ -118,34 +119,34 @@ impl<F: Framing> GsoBatch<F> {
     /// Returns whether a frame of this size can be appended without flushing first. A batch holds as much as one system
     /// call accepts, so that calls are full.
     pub fn has_room(&self, frame_bytes: usize) -> bool {
-        let Some(task) = self.task.as_ref().filter(|_| self.filled > 0) else {
+        let Some(assignment) = self.assignment.as_ref().filter(|_| self.filled > 0) else {
             return true;
         };
 
         let start = self.start();
-        let needed = task.layout.frame_head_bytes + frame_bytes;
-        if self.shares(task, needed) {
-            let body = self.filled - start - task.layout.head_bytes;
-            return start + task.datagram_bytes(body + needed) <= UDP_PAYLOAD_MAX_BYTES;
+        let needed = assignment.layout.frame_head_bytes + frame_bytes;
+        if self.fits_open_datagram(assignment, needed) {
+            let body = self.filled - start - assignment.layout.head_bytes;
+            return start + assignment.datagram_bytes(body + needed) <= UDP_PAYLOAD_MAX_BYTES;
         }
 
         let is_open = self.filled > start;
         let finished = if is_open {
-            start + task.datagram_bytes(self.filled - start - task.layout.head_bytes)
+            start + assignment.datagram_bytes(self.filled - start - assignment.layout.head_bytes)
         } else {
             start
         };
-        finished + task.datagram_bytes(needed) <= UDP_PAYLOAD_MAX_BYTES
+        finished + assignment.datagram_bytes(needed) <= UDP_PAYLOAD_MAX_BYTES
             && self.ends.len() + usize::from(is_open) < RUN_DATAGRAMS_MAX
     }
 
-    /// Returns whether so many bytes more would go into the datagram under construction.
-    fn shares(&self, task: &Task<F>, needed: usize) -> bool {
+    /// Returns whether `needed` more bytes fit into the unfinished datagram.
+    fn fits_open_datagram(&self, assignment: &Assignment<F>, needed: usize) -> bool {
         let open_bytes = self.filled - self.start();
         open_bytes > 0
-            && self.frames < task.layout.frames_max
-            && task.datagram_bytes(open_bytes - task.layout.head_bytes + needed)
-                <= task.shared_limit()
+            && self.frames < assignment.layout.frames_max
+            && assignment.datagram_bytes(open_bytes - assignment.layout.head_bytes + needed)
+                <= assignment.shared_limit()
     }
 
     /// Appends one frame that `write` puts into the slice it is given, of exactly `frame_bytes`. The caller has made
@@ -166,24 +167,24 @@ impl<F: Framing> GsoBatch<F> {
         (frame_bytes, gso_layout): (usize, Option<&GsoLayout>),
         write: impl FnOnce(&mut [u8]),
     ) -> Result<(), FrameTooBig> {
-        let task = self.task.as_ref().expect("the train is assigned");
+        let assignment = self.assignment.as_ref().expect("the train is assigned");
         let Layout {
             head_bytes,
             frame_head_bytes,
             ..
-        } = task.layout;
+        } = assignment.layout;
 
-        let limit_bytes = if task.is_df {
-            task.shared_limit()
+        let limit_bytes = if assignment.is_df {
+            assignment.shared_limit()
         } else {
             UDP_PAYLOAD_MAX_BYTES
         };
         let needed = frame_head_bytes + frame_bytes;
-        if task.datagram_bytes(needed) > limit_bytes {
+        if assignment.datagram_bytes(needed) > limit_bytes {
             return Err(FrameTooBig { limit_bytes });
         }
 
-        if !self.shares(task, needed) {
+        if !self.fits_open_datagram(assignment, needed) {
             self.finish_datagram();
         }
         if self.filled == self.start() {
@@ -192,14 +193,15 @@ impl<F: Framing> GsoBatch<F> {
 
         let room = &mut self.buffer[self.filled..self.filled + needed];
         let (head, frame) = room.split_at_mut(frame_head_bytes);
-        let task = self.task.as_ref().expect("the train is assigned");
+        let assignment = self.assignment.as_ref().expect("the train is assigned");
         write(frame);
         let frame = WrittenFrame {
             bytes: frame,
             gso_layout,
         };
-        task.framing
-            .write_frame_head(&task.tunnel, envelope, head, frame);
+        assignment
+            .framing
+            .write_frame_head(&assignment.tunnel, envelope, head, frame);
 
         self.filled += needed;
         self.frames += 1;
@@ -214,11 +216,14 @@ impl<F: Framing> GsoBatch<F> {
         }
 
         self.frames = 0;
-        let task = self.task.as_ref().expect("an idle train is empty");
-        let body = self.filled - start - task.layout.head_bytes;
-        let end = self.filled + F::tail_bytes(&task.tunnel, body);
+        let assignment = self.assignment.as_ref().expect("an idle train is empty");
+        let body = self.filled - start - assignment.layout.head_bytes;
+        let end = self.filled + F::tail_bytes(&assignment.tunnel, body);
         let datagram = &mut self.buffer[start..end];
-        if task.framing.seal(&task.tunnel, task.is_df, datagram) {
+        if assignment
+            .framing
+            .seal(&assignment.tunnel, assignment.is_df, datagram)
+        {
             self.ends.push(end);
             self.filled = end;
         } else {
@@ -235,7 +240,7 @@ impl<F: Framing> GsoBatch<F> {
     /// Returns false if a datagram was dropped because the tunnel ran out of sequence numbers.
     pub fn flush(&mut self, mut send: impl FnMut(&UdpPath, bool, &[u8], usize)) -> bool {
         self.finish_datagram();
-        let Some(task) = self.task.take() else {
+        let Some(assignment) = self.assignment.take() else {
             return true;
         };
 
@@ -243,8 +248,8 @@ impl<F: Framing> GsoBatch<F> {
         let mut start = 0;
         while let Some(run) = Run::first_of(start, rest) {
             send(
-                &task.path,
-                task.is_df,
+                &assignment.path,
+                assignment.is_df,
                 &self.buffer[start..run.end],
                 run.datagram_bytes,
             );

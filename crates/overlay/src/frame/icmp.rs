@@ -28,7 +28,7 @@ const QUOTED_PAYLOAD_BYTES: usize = 8;
 const FRAGMENT_OFFSET_MASK: u16 = 0x1fff;
 /// The TTL or hop limit of an ICMP error.
 const HOP_LIMIT: u8 = 64;
-/// ICMP types that report errors; answering those with an error could go on for ever.
+/// ICMP types that report errors; answering those with another error could cause an endless loop.
 const ERROR_TYPES: [u8; 5] = [3, 4, 5, 11, 12];
 
 /// Writes the ICMP error for a frame, with this next-hop MTU, to `out` and returns its length. Returns `None` if the

@@ -1,4 +1,5 @@
-//! Assigns each flow a *lane*, by which the receiving kernel sorts datagrams before they are decrypted
+//! Assigns each flow a *lane*: a receive queue at the neighbour. The receiving kernel sorts datagrams into these
+//! queues before they are decrypted, so that bulk flows do not delay sparse (low-rate) ones
 //! (docs/protocol/extensions.md#lanes).
 //!
 //! A lane travels as the TTL of the outer header. That passes NAT and port filters, changes no tunnel's format, and
@@ -29,13 +30,15 @@ pub const BULK_TTL_MIN: u8 = 192;
 pub const SPARSE_AFTER_MILLIS: u64 = 200;
 /// The pause after which a flow may change its group. The receiver's threads do not wait for each other, so it is long.
 const NEW_GROUP_AFTER_MILLIS: u64 = 2000;
-/// The number of flows that a thread tells apart.
+/// The number of slots in a thread's flow table. Flows whose hashes collide share a slot.
 const FLOWS: usize = 2048;
 
 /// A flow is bulk if it exceeds 50,000 frames a second or 10 Mbit/s, not counting the first bytes of each frame, which
 /// hold headers and small requests. Each frame therefore costs the flow some time, and it may run ahead by a burst.
 const FRAME_COST_MICROS: u64 = 20;
+/// The bytes at the start of each frame that do not count towards the flow's bit rate.
 const FREE_BYTES: usize = 256;
+/// How far a flow may run ahead of the sparse rate before it becomes bulk.
 const BURST_MICROS: u64 = 100_000;
 
 /// The queue that a datagram takes at its receiver.
@@ -75,7 +78,7 @@ impl LaneUsage {
         self.busy_until_millis[usize::from(lane)].load(Relaxed)
     }
 
-    /// Returns the group with the fewest busy lanes. Equal groups take turns.
+    /// Returns the group with the fewest busy lanes. Ties are broken round-robin.
     fn choose_group(&self, now_millis: u64) -> u8 {
         let first = self.next_group.fetch_add(1, Relaxed) % GROUPS;
         let is_busy = |lane: &u8| self.busy_until(*lane) > now_millis;
@@ -104,6 +107,7 @@ fn lanes_of(group: u8) -> impl Iterator<Item = u8> {
     (group..BULK_LANES).step_by(GROUPS.into())
 }
 
+/// The lane and sending rate of one flow.
 #[derive(Clone, Copy, Default)]
 struct Flow {
     lane: Option<Lane>,
@@ -117,6 +121,7 @@ struct Flow {
 pub struct LaneTable {
     flows: Box<[Flow]>,
     now_millis: u64,
+    /// The total time for which the thread was stalled while sending. It does not count as a pause of any flow.
     stalled_millis: u64,
 }
 
@@ -136,7 +141,8 @@ impl LaneTable {
         self.now_millis = now_millis;
     }
 
-    /// Records when those frames had been sent. If the thread was held up, they left late, and that is no pause.
+    /// Records when the batch finished sending. If the thread was stalled, the frames left late, so that time must not
+    /// count as a pause of their flows.
     pub const fn record_sent(&mut self, now_millis: u64) {
         let took_millis = now_millis.saturating_sub(self.now_millis);
         if took_millis > SPARSE_AFTER_MILLIS / 10 {

@@ -30,12 +30,12 @@ pub struct Marking {
 /// The queue that a datagram takes. Frames for different queues never share a datagram or a batch.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Queue {
-    /// That of heartbeats and probes, and of all frames if flows are not kept apart.
+    /// The queue of heartbeats and probes, and of all frames if flows are not kept apart.
     #[default]
     Default,
-    /// A lane.
+    /// A [lane](crate::frame::lanes): one of the neighbour's receive queues.
     Lane(Lane),
-    /// That of the flow with this hash.
+    /// The queue of the flow with this hash.
     Flow(u16),
 }
 

@@ -69,7 +69,9 @@ pub struct ReceivePath<F: Framing> {
     gro: GroCoalescer,
     /// The metadata for the frames that the coalescer holds.
     merging: InjectMetadata,
+    /// The last local delivery of this batch, cached so that similar frames skip the forwarding decision.
     recent: Option<Recent>,
+    /// The last relay decision of this batch, cached for the same purpose.
     relayed: Option<Relayed>,
     /// Largest IP packet the bridge takes, in bytes.
     bridge_mtu_bytes: usize,
@@ -193,7 +195,7 @@ impl<F: Framing> ReceivePath<F> {
                 continue;
             }
 
-            // Replies usually take the same tunnel.
+            // Clamp the MSS to this tunnel's MTU, because the replies usually return through it.
             mss::clamp(&mut arena[frame.clone()], via.hop.limits.mtu_bytes);
             self.handle_frame(ctx, via, part.envelope, arena, frame, sink);
         }
@@ -273,14 +275,14 @@ impl<F: Framing> ReceivePath<F> {
                     envelope,
                     may_flood,
                 };
-                self.hand_in(ctx, via, injection, pass_on, arena, range, sink);
+                self.deliver_and_flood(ctx, via, injection, pass_on, arena, range, sink);
             }
         }
     }
 
     /// Delivers a frame to the local bridge, and relays a copy to each neighbour in `pass_on` except the sender.
     #[expect(clippy::too_many_arguments, reason = "the thread's state, spelled out")]
-    fn hand_in(
+    fn deliver_and_flood(
         &mut self,
         ctx: ReceiveContext<'_, F>,
         via: Via<'_, F>,
@@ -342,6 +344,7 @@ impl<F: Framing> ReceivePath<F> {
         is_same.then_some(last.next_hop)
     }
 
+    /// Passes a frame to the GRO coalescer, which writes it to the TAP.
     fn deliver(
         &mut self,
         ctx: ReceiveContext<'_, F>,
@@ -350,7 +353,7 @@ impl<F: Framing> ReceivePath<F> {
         range: Range<usize>,
         sink: &mut impl PacketSink<F>,
     ) {
-        if self.settle_too_big(ctx, injection, &arena[range.clone()], sink) {
+        if self.handle_oversized(ctx, injection, &arena[range.clone()], sink) {
             return;
         }
 
@@ -369,7 +372,7 @@ impl<F: Framing> ReceivePath<F> {
 
     /// Rejects or fragments a frame that exceeds the MTU of our bridge, and so of the fast datapath. Its sender is on a
     /// host with a larger MTU. Returns whether the frame has been dealt with.
-    fn settle_too_big(
+    fn handle_oversized(
         &mut self,
         ctx: ReceiveContext<'_, F>,
         injection: InjectMetadata,
@@ -381,16 +384,16 @@ impl<F: Framing> ReceivePath<F> {
         }
         match IpClass::of(frame) {
             IpClass::DontFragment | IpClass::Ipv6 => {
-                self.refuse(ctx, injection.envelope, frame, sink)
+                self.reject_oversized(ctx, injection.envelope, frame, sink)
             }
-            IpClass::MayFragment => self.inject_pieces(ctx, injection, frame, sink),
+            IpClass::MayFragment => self.inject_fragments(ctx, injection, frame, sink),
             IpClass::Ipv6Multicast | IpClass::NonIp => return false,
         }
         true
     }
 
     /// Sends an ICMP error for an oversized frame with DF set.
-    fn refuse(
+    fn reject_oversized(
         &mut self,
         ctx: ReceiveContext<'_, F>,
         envelope: Envelope,
@@ -404,7 +407,7 @@ impl<F: Framing> ReceivePath<F> {
     }
 
     /// Fragments an oversized frame without DF, as a router would.
-    fn inject_pieces(
+    fn inject_fragments(
         &mut self,
         ctx: ReceiveContext<'_, F>,
         injection: InjectMetadata,
@@ -421,6 +424,8 @@ impl<F: Framing> ReceivePath<F> {
         }
     }
 
+    /// Sends a frame on to a neighbour. If the eBPF programs serve that neighbour, the frame goes to them through the
+    /// TAP.
     fn relay(
         &mut self,
         ctx: ReceiveContext<'_, F>,
@@ -436,7 +441,7 @@ impl<F: Framing> ReceivePath<F> {
             Ok(route) => route,
             Err(DropReason::NoTunnel) if ctx.macs.is_none() => {
                 let injection = InjectMetadata::without_flooding(envelope);
-                if !self.settle_too_big(ctx, injection, outgoing.frame, sink) {
+                if !self.handle_oversized(ctx, injection, outgoing.frame, sink) {
                     inject_whole(injection, outgoing.frame, sink);
                 }
                 return;
@@ -505,6 +510,7 @@ impl<F: Framing> Clone for Via<'_, F> {
 
 impl<F: Framing> Copy for Via<'_, F> {}
 
+/// Learns that the frame's source MAC address is at the peer `origin`, unless the eBPF programs keep the MAC table.
 fn learn<F: Framing>(
     ctx: ReceiveContext<'_, F>,
     origin: PeerName,

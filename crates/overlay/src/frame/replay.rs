@@ -12,7 +12,8 @@ const PIECE_NUMBERS: usize = 1 << 14;
 const PIECES: usize = HALF_WINDOW as usize / PIECE_NUMBERS;
 const PIECE_WORDS: usize = PIECE_NUMBERS / 64;
 
-/// The words of 64 numbers that a handover keeps. Lanes delay a datagram by far fewer numbers.
+/// How many 64-bit words of the bitmap a handover keeps. Reordering between receive queues (lanes) spans far fewer
+/// sequence numbers.
 const RECENT_WORDS: u64 = 1024;
 
 /// Which of the latest numbers have been received, in the non-DF and the DF space: bit maps that end with the word of the
@@ -79,10 +80,12 @@ impl Seen {
 /// Window over one sequence space.
 #[derive(Default)]
 struct Space {
-    /// All below this counts as seen.
+    /// All sequence numbers below this count as seen.
     floor: u64,
+    /// The index of the current half-window: sequence number divided by [`HALF_WINDOW`].
     window: u64,
     current: Seen,
+    /// The numbers seen in the previous half-window.
     lower: Seen,
 }
 
@@ -165,6 +168,7 @@ impl Space {
 pub struct ReplayWindow {
     df: Space,
     non_df: Space,
+    /// Unused bitmap pieces, kept for reuse.
     spare: Vec<Piece>,
 }
 

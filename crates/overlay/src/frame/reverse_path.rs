@@ -15,7 +15,7 @@ pub(crate) struct ReversePath {
     parent: Option<PeerName>,
     /// The last neighbour that brought a frame for this host and is neither the parent nor the origin.
     alternate: AtomicU64,
-    /// Until when it keeps that place, by the threads' clock.
+    /// Until when no other neighbour can replace `alternate`, on the data-plane threads' clock.
     alternate_until_millis: AtomicU64,
 }
 

@@ -119,10 +119,15 @@ pub fn complete_checksum(header: &VnetHeader, frame: &mut [u8]) -> Result<(), Ba
 pub struct GsoLayout {
     is_ipv4: bool,
     is_tcp: bool,
+    /// The offset of the IP header.
     network: usize,
+    /// The offset of the TCP or UDP header.
     transport: usize,
+    /// The length of all headers, which each segment repeats.
     headers: usize,
+    /// The length of the whole payload.
     payload: usize,
+    /// The payload length of each segment but the last.
     segment: usize,
     /// Sum of addresses and protocol, the constant part of the pseudo-header.
     pseudo: u64,
@@ -239,6 +244,7 @@ impl GsoLayout {
         sum(&segment[..self.transport]) + u64::from(fold(self.pseudo + u64::from(transport_bytes)))
     }
 
+    /// Sets the IP length of segment `index`, and for IPv4 also its identification and header checksum.
     fn fix_network(&self, out: &mut [u8], index: usize) {
         let len = out.len();
         let ip = &mut out[self.network..self.transport];

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 /// The shortest interval over which a rate is measured.
 const INTERVAL: Duration = Duration::from_millis(900);
-/// The rates of this long describe the current load.
+/// The current load is computed from the rates measured within this time.
 const WINDOW: Duration = Duration::from_secs(5);
 /// In bytes per second: the least load that can fill a path, 0.5 Mbit/s.
 const LOAD_MIN: u64 = 62_500;
@@ -15,6 +15,7 @@ const LOAD_HEAVY: u64 = 25_000_000;
 /// The recent sending rates of one link, in bytes per second.
 #[derive(Debug, Default)]
 pub(super) struct Load {
+    /// The last reading of the link's byte counter, with its time.
     reading: Option<(Instant, u64)>,
     rates: VecDeque<(Instant, u64)>,
 }
@@ -35,7 +36,7 @@ impl Load {
         self.reading = Some((now, bytes));
     }
 
-    /// Returns whether the link sends so much that large probes add little.
+    /// Returns whether the link sends so much that large probes add little to its load.
     pub(super) fn is_bulk(&self, now: Instant) -> bool {
         self.mean(now) >= LOAD_MIN
     }

@@ -1,4 +1,4 @@
-//! Counts the lost probes of one tunnel, and judges the tunnel by them.
+//! Counts the lost probes of one tunnel, and classifies the tunnel as clean, lossy or full.
 
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
@@ -6,19 +6,22 @@ use std::time::{Duration, Instant};
 use super::load::Load;
 use crate::kind::Kind;
 
-/// The loss rate covers this long, in buckets of the second length.
+/// The time over which the loss rate is computed.
 const WINDOW: Duration = Duration::from_secs(60);
+/// The time that one bucket of that window covers.
 const BUCKET: Duration = Duration::from_secs(10);
-/// A tunnel is lossy from the first percentage, avoided from the second, and clean again below the third.
+/// The loss from which a tunnel counts as lossy.
 const LOSSY_PERCENT: u32 = 5;
+/// The loss from which traffic moves to another tunnel.
 const AVOIDED_PERCENT: u32 = 10;
+/// The loss below which a lossy tunnel is clean again.
 const CLEAN_PERCENT: u32 = 2;
 /// The fewest probes in a period, and in an investigation, that allow a conclusion.
 const PERIOD_PROBES_MIN: u32 = 15;
 const VERDICT_PROBES_MIN: u32 = 45;
 /// The most periods that add up to one verdict, if few replies arrive.
 const PERIODS_MAX: usize = 12;
-/// The least delay that counts as a standing queue.
+/// The smallest rise in round-trip time that counts as a persistent (standing) queue.
 const QUEUE_MIN: Duration = Duration::from_millis(20);
 /// The TCP tunnel hides loss, so a probe that it delays by this much counts as retransmitted.
 const RETRANSMISSION_DELAY: Duration = Duration::from_millis(60);
@@ -32,7 +35,7 @@ const HOLD_MAX: Duration = Duration::from_mins(16);
 const RELAPSE_TIME: Duration = Duration::from_secs(75);
 /// The fewest lost probes, in a minute or among the last eight, that start an investigation.
 const SUSPICIOUS_LOSSES: u32 = 2;
-/// Loss comes from a full queue, whoever fills it, while the round trip is so much above its minimum.
+/// While the round-trip time is this far above its minimum, loss is attributed to a full queue, whoever fills it.
 const CONGESTION_DELAY: Duration = Duration::from_millis(100);
 
 /// The verdict on a tunnel.
@@ -61,9 +64,9 @@ impl PathQuality {
 /// The loss of one tunnel in the last minute.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct LossSummary {
-    /// The probes whose fate is known. At least one.
+    /// The number of probes that are known to have arrived or been lost. At least one.
     pub sent: u32,
-    /// Those of them that did not arrive.
+    /// The number of probes that did not arrive.
     pub lost: u32,
     /// The last verdict.
     pub quality: PathQuality,
@@ -71,6 +74,7 @@ pub struct LossSummary {
     pub queue_delay: Duration,
 }
 
+/// A count of probes, and of the lost ones among them.
 #[derive(Debug, Clone, Copy, Default)]
 struct Tally {
     sent: u32,
@@ -90,7 +94,7 @@ impl Tally {
     }
 }
 
-/// A probe whose fate is known.
+/// A probe that is known to have arrived or been lost.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Sample {
     pub(crate) is_lost: bool,
@@ -104,6 +108,7 @@ struct Period {
     tally: Tally,
     /// The standing queue, if the link was under a steady load.
     queue_delay: Option<Duration>,
+    /// Whether load or congestion, rather than a fault, accounts for the period's loss.
     is_loss_explained: bool,
 }
 
@@ -114,19 +119,22 @@ pub(super) struct LossMeter {
     buckets: VecDeque<(Instant, Tally)>,
     /// One bit for each of the last eight probes.
     recent_losses: u8,
+    /// The round-trip time against which queueing delay is measured, and when it was seen.
     base_rtt: Option<(Instant, Duration)>,
     /// The lowest round-trip time of the last minutes, whatever the load.
     lowest_rtt: Option<(Instant, Duration)>,
     /// The probes and the lowest round-trip time of the current period.
     current: (Tally, Option<Duration>),
     periods: Vec<Period>,
-    /// The small probes that were sent among large ones in those periods.
+    /// The small probes that were sent among large ones in `periods`.
     reference: Tally,
     verdict: Option<PathQuality>,
     queue_delay: Duration,
-    /// Since when it is avoided, and until when at least.
+    /// Since when the tunnel is avoided, and the earliest time at which that ends.
     avoided: Option<(Instant, Instant)>,
+    /// When the tunnel last stopped being avoided.
     released_at: Option<Instant>,
+    /// How long the tunnel stays avoided after a lossy verdict.
     hold: Duration,
 }
 
@@ -269,8 +277,8 @@ impl LossMeter {
         self.reference = Tally::default();
     }
 
-    /// Returns whether small probes were spared the loss of large ones. A policer or a queue counts bytes, and a fault does
-    /// not.
+    /// Returns whether small probes were lost much less often than large ones. That points to a policer or a full
+    /// queue, which count bytes; a faulty path drops packets of any size.
     fn spares_small_probes(&self, large: Tally) -> bool {
         let expected = self.reference.sent * large.lost / large.sent.max(1);
         expected >= 3 && self.reference.lost <= expected / 4
@@ -298,7 +306,8 @@ impl LossMeter {
         tally.lost > 0 || queue_delay.is_some()
     }
 
-    /// Draws the conclusion from the periods of an investigation.
+    /// Classifies the tunnel as clean, lossy or full from the periods of an investigation, and starts or ends its
+    /// avoidance.
     pub(super) fn judge(&mut self, now: Instant) {
         let tallies = || self.periods.iter().map(|period| period.tally);
         let total = self.total();
@@ -345,6 +354,8 @@ impl LossMeter {
         }
     }
 
+    /// Starts or extends the avoidance of the tunnel. The hold time doubles if the loss returned soon after the last
+    /// one ended.
     fn avoid(&mut self, now: Instant) {
         if !self.is_avoided() {
             let has_relapsed = self.released_at.is_some_and(|at| now < at + RELAPSE_TIME);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 const READ_DELAY: Duration = Duration::from_millis(250);
 /// For how long after a frame a link counts as sending.
 const SENDING_TIME: Duration = Duration::from_secs(3);
-/// If fewer bytes were sent between two readings, all frames fitted any path.
+/// If fewer bytes than this were sent between two readings, no frame can have exceeded any path's MTU.
 const LARGE_BYTES_MIN: u64 = 450;
 
 /// The counters of a link, over all its tunnels. They exclude probes.
@@ -64,7 +64,7 @@ impl Activity {
         }
     }
 
-    /// Has the counters read at once, unless a reading is planned.
+    /// Schedules a reading of the counters for now, unless one is already scheduled.
     pub(crate) fn request_counts(&mut self, now: Instant) {
         self.read_at.get_or_insert(now);
     }

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A *check* begins when a reply is overdue, and repeats the probe until any reply arrives. Its *witnesses* are the link's
-//! other tunnels and its TCP connection. Only while they answer does the silence of a path count against it.
+//! other tunnels and its TCP connection. A path is declared blocked only while witnesses reply; otherwise the peer
+//! itself may be down.
 
 use std::time::{Duration, Instant};
 
@@ -19,11 +20,12 @@ const FIRST_INTERVAL: Duration = Duration::from_millis(20);
 /// The longest interval on a path that does not answer, before and after it is put on hold.
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const HELD_INTERVAL: Duration = Duration::from_secs(5);
-/// Every so many probes of a check, the witnesses are asked too.
+/// The witnesses (the other tunnels and the TCP link) are probed along with one in this many probes of a check.
 const WITNESS_EVERY: u32 = 5;
-/// The unanswered probes between two replies of witnesses that block a path. Fewer would flap on a lossy one.
+/// A path is blocked if this many probes go unanswered between two replies of witnesses. Fewer would make a lossy path
+/// flap.
 const DECISIVE_PROBES: u32 = 10;
-/// How long a check lasts at least, if frames get through meanwhile.
+/// The minimum duration of a check while the peer still receives our frames.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(10);
 /// The least time and the fewest probes after which a check without witnesses fails.
 const SILENCE_MIN: Duration = Duration::from_secs(3);
@@ -45,6 +47,7 @@ pub(super) enum Step {
     ProbeAndWitnesses,
 }
 
+/// A series of probes on a path that is new, blocked, or has an overdue reply.
 #[derive(Debug)]
 struct Check {
     /// When the first unanswered probe was sent.
@@ -52,14 +55,15 @@ struct Check {
     next_at: Instant,
     probed_at: Option<Instant>,
     probes: u32,
-    /// Whether another check has asked for this one. Its first probe then asks no witnesses in turn.
+    /// Whether this check was started on behalf of another. Its first probe then does not probe the witnesses in turn.
     is_witness: bool,
     /// The number of probes that were sent when the first witness replied.
     probes_at_first_witness: Option<u32>,
-    /// When the last of the decisive probes was sent.
+    /// When the last of the [`DECISIVE_PROBES`] was sent.
     decisive_at: Option<Instant>,
-    /// The peer's count of frames, once those that were in flight have arrived, and whether it has risen since.
+    /// The peer's count of received frames, taken once the frames in flight have arrived.
     frames_accepted: Option<u32>,
+    /// Whether that count has changed since, which shows that the path still carries traffic.
     frames_get_through: bool,
     is_backing_off: bool,
     replies_in_row: u32,
@@ -122,8 +126,8 @@ impl Health {
         self.awaiting.get_or_insert(now);
     }
 
-    /// Starts a check as the witness of another, unless one is running.
-    pub(super) fn testify(&mut self, now: Instant) {
+    /// Starts a check because another path is in doubt, unless one is running.
+    pub(super) fn probe_as_witness(&mut self, now: Instant) {
         self.check.get_or_insert_with(|| Check::new(now, true, now));
     }
 
@@ -138,7 +142,7 @@ impl Health {
         self.check.get_or_insert_with(|| Check::new(now, true, now));
     }
 
-    /// Records that the peer was heard. A path that does not work may do so now.
+    /// Records that the peer was heard. The path may have recovered, so a check in backoff probes again soon.
     pub(super) fn handle_sign_of_life(&mut self, now: Instant) {
         if let Some(check) = self.check.as_mut().filter(|check| check.is_backing_off) {
             let earliest = check.probed_at.map_or(now, |at| at + CHECK_INTERVAL_MIN);
@@ -275,6 +279,7 @@ pub(super) struct Timing {
     pub(super) is_host_busy: bool,
 }
 
+/// Returns how long a check may go without any reply before it times out.
 fn silence_time(probe_timeout: Duration) -> Duration {
     SILENCE_MIN.max(probe_timeout * 3)
 }

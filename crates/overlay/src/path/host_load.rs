@@ -1,4 +1,5 @@
-//! What all paths of a host share: the lateness of its timers, and one budget for trials.
+//! What all paths of a host share: the lateness of its timers, and one rate limit for trials (the probes that test
+//! MTU, batches and lanes).
 //!
 //! On a host without enough CPU time, a probe or its reply may still be waiting in the daemon's own queues.
 
@@ -21,7 +22,7 @@ pub struct HostLoad {
     worst: Option<(Instant, Duration)>,
     /// When a timer was last handled more than [`LATE_THRESHOLD`] late.
     late_at: Option<Instant>,
-    /// When the trials so far will have been paid for.
+    /// The state of the rate limiter: when the bytes of all trials so far will have drained at the allowed rate.
     trials_paid_at: Option<Instant>,
 }
 
@@ -48,7 +49,8 @@ impl HostLoad {
         self.late_at.is_some_and(|at| now < at + LATENESS_MEMORY)
     }
 
-    /// Pays for a round of a trial, or returns when to ask again. A busy host gets one round a second.
+    /// Charges one round of a trial to the rate limit, or returns when to try again. A busy host gets one round a
+    /// second.
     pub(crate) fn admit_trial(&mut self, bytes: usize, now: Instant) -> Result<(), Instant> {
         let is_busy = self.is_busy(now);
         if bytes == 0 && !is_busy {

@@ -15,22 +15,23 @@ use crate::kind::Kind;
 use crate::path_state::{MarkFaults, Overhead, PathLimits, SavedLimits};
 use crate::probe::{BATCH_COPIES, Probe, Purpose, Subject};
 
-/// The rounds that convict a property, and those that rule a size out during a search.
-const CONVICTION_ROUNDS: usize = 8;
+/// The failed rounds after which a trial concludes that a property does not work.
+const FAILURE_ROUNDS: usize = 8;
+/// The failed rounds that rule out a size during an MTU search.
 const SEARCH_ROUNDS: usize = 3;
 
 /// How often the MTU is verified while large frames are sent, on the path in use and on one that stands by.
 const SIZE_INTERVAL: Duration = Duration::from_secs(2);
 const STANDBY_SIZE_INTERVAL: Duration = Duration::from_secs(10);
-/// The same without such frames, for a peer that keeps idle tunnels quiet and for one that does not.
+/// How often the MTU is verified without large frames, for a peer with the `quiet` capability and for one without.
 const QUIET_SIZE_INTERVAL: Duration = Duration::from_mins(5);
 const IDLE_SIZE_INTERVAL: Duration = Duration::from_secs(4);
 /// How often the other properties are tried again while traffic needs them.
 const LANES_INTERVAL: Duration = Duration::from_secs(5);
 const BATCH_INTERVAL: Duration = Duration::from_secs(10);
 const FRAGMENTS_INTERVAL: Duration = Duration::from_mins(5);
-/// How long a conviction stands, and how long marks are ignored after a marked message.
-const CONVICTION_TIME: Duration = Duration::from_mins(1);
+/// How long a failed property is not tried again, and how long ECN marks are ignored after a falsely marked message.
+const FAILURE_MEMORY: Duration = Duration::from_mins(1);
 /// The delay from a change of the MTU to a probe for a larger one. It doubles with each probe.
 const GROWTH_INTERVAL: Duration = Duration::from_secs(30);
 const GROWTH_DOUBLINGS_MAX: u32 = 4;
@@ -48,7 +49,7 @@ pub(crate) enum Finding {
     FalseMarks,
 }
 
-/// What is known about one property.
+/// Whether one property of the path (lanes, GSO batches or fragments) works, and when it was last tried.
 #[derive(Debug, Clone, Copy, Default)]
 struct Property {
     works: Option<bool>,
@@ -56,10 +57,10 @@ struct Property {
 }
 
 impl Property {
-    /// Returns whether it is to be tried, given when traffic last needed it.
+    /// Returns whether the property is due for a trial, given when traffic last needed it.
     fn is_due(self, needed_at: Option<Instant>, interval: Duration, now: Instant) -> bool {
         let interval = if self.works == Some(false) {
-            CONVICTION_TIME
+            FAILURE_MEMORY
         } else {
             interval
         };
@@ -155,7 +156,7 @@ impl Limits {
         self.peer_ignores_marks = faults.marks_outbound;
     }
 
-    /// Has everything tried again, because the path may be another one now. What was found stays in use meanwhile.
+    /// Makes all trials due again, because the route may have changed. The old results stay in use meanwhile.
     pub(super) const fn doubt(&mut self) {
         (self.size_tried_at, self.lanes.tried_at) = (None, None);
         (self.batches.tried_at, self.fragments.tried_at) = (None, None);
@@ -187,7 +188,7 @@ impl Limits {
     /// Records whether a message from the peer had a congestion mark. Messages are never ECN-capable.
     pub(super) fn record_mark(&mut self, is_marked: bool, now: Instant) {
         if !is_marked {
-            self.marked_at.take_if(|at| *at + CONVICTION_TIME <= now);
+            self.marked_at.take_if(|at| *at + FAILURE_MEMORY <= now);
         } else if self.marked_at.replace(now).is_none() {
             self.findings.push(Finding::FalseMarks);
         }
@@ -245,12 +246,13 @@ impl Limits {
 
             let smallest = trial.subjects.first().map(|subject| subject.purpose);
             self.trial = None;
-            if let (Outcome::Convicted, Some(Purpose::Subject(subject))) = (outcome, smallest) {
+            if let (Outcome::DoesNotArrive, Some(Purpose::Subject(subject))) = (outcome, smallest) {
                 self.convict(subject);
             }
         }
     }
 
+    /// Removes the decided probes from the running trial, and ends the trial if none is left.
     fn remove_subjects(&mut self, is_decided: impl Fn(Subject) -> bool) {
         let is_open = |probe: &Probe| !matches!(probe.purpose, Purpose::Subject(subject) if is_decided(subject));
         self.trial.take_if(|trial| {
@@ -259,6 +261,7 @@ impl Limits {
         });
     }
 
+    /// Records that the probes of a trial do not get through.
     fn convict(&mut self, subject: Subject) {
         let (property, finding) = match subject {
             Subject::Size(size) if self.config.kind.discovers_mtu() => {
@@ -290,7 +293,7 @@ impl Limits {
                 probes.push(Probe::of_size(DISCOVERY_BYTES));
             }
             let subject = Probe::of_size(self.mtu.probe_bytes());
-            return Some(Trial::new(vec![subject], CONVICTION_ROUNDS, now));
+            return Some(Trial::new(vec![subject], FAILURE_ROUNDS, now));
         }
         if !self.config.kind.discovers_mtu() {
             return None;
@@ -300,6 +303,7 @@ impl Limits {
             .or_else(|| self.fragments_trial(context))
     }
 
+    /// Reports a newly verified MTU, and restarts the timers that depend on it.
     fn announce_mtu(&mut self, now: Instant) {
         let is_news = self.announced_mtu_bytes != Some(self.mtu.bytes);
         if !is_news || !self.mtu.is_verified || !self.config.kind.discovers_mtu() {
@@ -331,7 +335,7 @@ impl Limits {
         let longest = if self.config.is_quiet && !context.activity.is_sending(context.now) {
             QUIET_SIZE_INTERVAL
         } else {
-            CONVICTION_TIME
+            FAILURE_MEMORY
         };
         if probed_at + (GROWTH_INTERVAL * (1 << count)).min(longest) <= context.now {
             self.growth = Some((context.now, (count + 1).min(GROWTH_DOUBLINGS_MAX)));
@@ -370,7 +374,7 @@ impl Limits {
             lane: Some(Lane::Bulk(BULK_LANES - 1)),
             ..Probe::small(Purpose::Subject(Subject::Lanes))
         };
-        Some(Trial::new(vec![subject], CONVICTION_ROUNDS, now))
+        Some(Trial::new(vec![subject], FAILURE_ROUNDS, now))
     }
 
     fn batch_trial(&mut self, context: &Context<'_>) -> Option<Trial> {
@@ -392,14 +396,15 @@ impl Limits {
             copies,
             ..Probe::sized(Purpose::Subject(Subject::Batch), self.mtu.bytes - 1)
         };
-        Some(Trial::new(vec![subject], CONVICTION_ROUNDS, now))
+        Some(Trial::new(vec![subject], FAILURE_ROUNDS, now))
     }
 
-    /// Without the kernel's fragments, Weft fragments the frame itself. That is harmless, so one lost probe is enough.
+    /// Starts a trial of IP fragments if one is due. One lost probe is enough to fail it, because the fallback is
+    /// harmless: Weft then fragments frames itself.
     fn fragments_trial(&mut self, context: &Context<'_>) -> Option<Trial> {
         let now = context.now;
         let is_narrow = self.mtu.is_verified && self.mtu.bytes < self.config.bridge_mtu_bytes;
-        // A peer that is not quiet gets the test on any path, as from Weave Net.
+        // A peer without the `quiet` capability gets the test on any path, as from Weave Net.
         let is_wanted = is_narrow || (self.mtu.is_verified && !self.config.is_quiet);
         let is_needed = self.config.kind == Kind::Sleeve
             && is_wanted

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use crate::probe::{Probe, Purpose};
 
-/// Only a reply to a probe of this long ago proves anything.
+/// How long an unanswered probe is remembered. A later reply is ignored.
 const MEMORY: Duration = Duration::from_secs(30);
 /// How long an answered probe is kept, to recognise acknowledgements that may be for either of two.
 const ANSWERED_MEMORY: Duration = Duration::from_secs(5);
@@ -23,6 +23,7 @@ pub(crate) enum Via {
     Link,
 }
 
+/// What is known about the delivery of a probe.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fate {
     Unknown,
@@ -47,7 +48,7 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Returns whether its fate counts for the loss of its path.
+    /// Returns whether the probe counts towards its path's loss rate.
     pub(crate) const fn is_sample(&self) -> bool {
         matches!(self.purpose, Purpose::Sample | Purpose::Reference)
     }
@@ -92,8 +93,8 @@ impl ProbeLog {
     }
 
     /// Forgets some probes, so that none of them counts as lost.
-    pub(crate) fn forget(&mut self, is_meant: impl Fn(&Record) -> bool) {
-        self.records.retain(|record| !is_meant(record));
+    pub(crate) fn forget(&mut self, should_forget: impl Fn(&Record) -> bool) {
+        self.records.retain(|record| !should_forget(record));
     }
 
     /// Records a reply. Returns its probe as it was before, unless that is unknown or has had a reply.
@@ -148,10 +149,10 @@ impl ProbeLog {
         record.acks_needed = record.acks_needed.saturating_sub(1);
         let number = Some(record.number).filter(|_| record.acks_needed == 0)?;
 
-        let is_rival = |record: &Record| {
+        let is_ambiguous_with = |record: &Record| {
             is_alike(record) && record.number != number && now < record.sent_at + window
         };
-        Some((number, !self.records.iter().any(is_rival)))
+        Some((number, !self.records.iter().any(is_ambiguous_with)))
     }
 
     /// Returns the next sample that now counts as lost.

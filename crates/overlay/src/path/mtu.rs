@@ -28,11 +28,11 @@ const STEP_SIZES: usize = 7;
 struct Search {
     /// The largest size that is known to arrive.
     good: usize,
-    /// The smallest size that is known not to.
+    /// The smallest size that is known not to arrive.
     bad: usize,
 }
 
-/// The MTU in use is the kernel's report until that is verified or convicted. A search changes it only when it ends.
+/// The MTU in use is the kernel's report until probes confirm or refute it. A search changes it only when it ends.
 #[derive(Debug)]
 pub(super) struct Mtu {
     pub(super) overhead: Overhead,

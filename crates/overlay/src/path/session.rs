@@ -47,7 +47,7 @@ impl Session {
         Message { tag, ..message }
     }
 
-    /// Returns whether the peer has sent the message in this form.
+    /// Returns whether the message's tag is valid for this frame length and kind of tunnel.
     pub(crate) fn verify(&self, message: &Message, frame_bytes: usize, kind: Option<Kind>) -> bool {
         let mac = authenticate([self.theirs, self.ours], message, frame_bytes, kind);
         mac.verify_truncated_left(&message.tag).is_ok()
@@ -86,7 +86,7 @@ impl Session {
     }
 }
 
-/// The sender's key comes first, so that a message that is reflected to its sender fails.
+/// Computes a message's HMAC. The sender's key comes first, so that a message that is reflected to its sender fails.
 fn authenticate(
     keys: [HelloKey; 2],
     message: &Message,

@@ -1,8 +1,9 @@
-//! The test that size, lanes and batches share. One arrival of a probe with the property acquits it.
+//! A *trial* tests whether a path carries probes with some property: a size, a lane's TTL, or a GSO batch. Such a
+//! probe is the *subject*. If one subject arrives, the property works.
 //!
-//! If the first probe is lost, rounds follow: that probe again, and directly behind it plain probes with the same total
-//! of bytes. Only a round in which all of that control arrives counts against the property. A small control would not
-//! do, because a full queue that counts bytes lets small packets pass.
+//! If the first subject is lost, rounds follow: the subject again, and directly behind it plain *control* probes with
+//! the same total of bytes. Only a round in which all control probes arrive counts against the property. A small
+//! control would not do, because a full queue that counts bytes lets small packets pass.
 
 use std::time::{Duration, Instant};
 
@@ -12,19 +13,20 @@ use crate::probe::{Probe, Purpose};
 
 /// The size of a control as an overlay IP packet. With any tunnel's headers it fits 576 bytes.
 const CONTROL_BYTES: usize = 400;
-/// The most bytes of a round's control, and the most that one subject is charged. The interface refuses larger ones.
+/// The maximum bytes of a round's control probes, and the most that one subject is charged to the rate limit. The
+/// interface refuses larger subjects.
 const CONTROL_TOTAL_MAX: usize = 9216;
 const ROUND_INTERVAL: Duration = Duration::from_millis(100);
 /// The limit of that interval, which grows with each round that proves nothing.
 const ROUND_INTERVAL_MAX: Duration = Duration::from_secs(2);
-/// After so many rounds that prove nothing, a trial ends without a result.
+/// After this many rounds that lost a control probe too, a trial ends without a result.
 const VOID_ROUNDS_MAX: usize = 16;
 
 /// How a trial has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Outcome {
     /// The remaining subjects do not get through.
-    Convicted,
+    DoesNotArrive,
     /// The path loses too much to tell.
     Inconclusive,
 }
@@ -41,7 +43,8 @@ struct Round {
 pub(super) struct Trial {
     /// The probes that have not arrived yet, smallest first.
     pub(super) subjects: Vec<Probe>,
-    /// The rounds that convict. With none, no control is sent, and the loss of the first probe is enough.
+    /// The number of failed rounds that ends the trial. With zero, no control is sent, and the loss of the first probe
+    /// is enough.
     rounds_needed: usize,
     is_started: bool,
     rounds: Vec<Round>,
@@ -84,7 +87,7 @@ impl Trial {
             return None;
         }
         if self.valid_rounds() >= self.rounds_needed {
-            return Some(Outcome::Convicted);
+            return Some(Outcome::DoesNotArrive);
         }
 
         let is_void =
@@ -107,7 +110,7 @@ impl Trial {
         probes: &mut Vec<Probe>,
         now: Instant,
     ) {
-        // One probe is as cheap as a routine one, and must not use up what a search needs.
+        // A single probe costs no more than a routine one, so it is not charged: an MTU search needs the budget.
         let bytes = match self.subjects[..] {
             [_] => 0,
             _ => self.subjects.iter().map(charged_bytes).sum(),

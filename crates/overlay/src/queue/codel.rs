@@ -14,6 +14,7 @@ pub(super) struct Codel {
     first_signal: Option<Duration>,
     next_signal: Duration,
     is_signalling: bool,
+    /// The drop count of RFC 8289, which sets the rate of signals.
     count: u32,
     /// The count with which the current series of signals began.
     first_count: u32,
@@ -37,7 +38,7 @@ impl Codel {
             if now < *self.first_signal.get_or_insert(now + INTERVAL) {
                 return false;
             }
-            // The rate that controlled the queue a moment ago is a good start.
+            // If the last series of signals ended recently, resume at its rate.
             let is_recent = now < self.next_signal + 16 * INTERVAL;
             let earlier = if is_recent {
                 self.count - self.first_count

@@ -30,7 +30,7 @@ struct Flow {
     packets: Fifo,
     deficit: i32,
     /// Whether the flow is in the list of new flows or of old ones.
-    is_listed: bool,
+    is_scheduled: bool,
     codel: Codel,
 }
 
@@ -83,8 +83,8 @@ impl<T> FlowQueue<T> {
         };
         self.pool.push(&mut flow.packets, packet);
         self.packets += 1;
-        if !flow.is_listed {
-            (flow.is_listed, flow.deficit) = (true, QUANTUM);
+        if !flow.is_scheduled {
+            (flow.is_scheduled, flow.deficit) = (true, QUANTUM);
             self.new.push_back(index as u16);
         }
     }
@@ -96,12 +96,12 @@ impl<T> FlowQueue<T> {
             return;
         }
 
-        let listed = self
+        let scheduled = self
             .new
             .iter()
             .chain(&self.old)
             .map(|index| usize::from(*index));
-        let fattest = listed.max_by_key(|index| self.flows[*index].packets.held(size));
+        let fattest = scheduled.max_by_key(|index| self.flows[*index].packets.held(size));
         let packets = &mut self.flows[fattest.unwrap_or_default()].packets;
 
         let limit = packets.held(size) - packets.held(size) / 64;
@@ -133,8 +133,8 @@ impl<T> FlowQueue<T> {
             let Some(packet) = self.pool.pop(&mut flow.packets) else {
                 list.pop_front();
                 // A flow that is new again at once could starve the old ones (RFC 8290, 4.2).
-                flow.is_listed = is_new && !self.old.is_empty();
-                self.old.extend(flow.is_listed.then_some(index));
+                flow.is_scheduled = is_new && !self.old.is_empty();
+                self.old.extend(flow.is_scheduled.then_some(index));
                 continue;
             };
             self.packets -= 1;

@@ -40,7 +40,7 @@ const FRONT_BYTES: usize = LONG_TURN_BYTES + READ_BYTES;
 /// The datagrams that one read returned (a GRO batch).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Batch {
-    /// Their place: in the buffer of the read, and later in [`Inbox::arena`].
+    /// The datagrams' byte range: first in the read buffer, and later in [`Inbox::arena`].
     pub range: Range<usize>,
     /// The length of each, except that the last may be shorter.
     pub datagram_bytes: usize,
@@ -52,7 +52,7 @@ pub struct Batch {
     pub arrived: Duration,
 }
 
-/// What has been read from one socket and not been delivered.
+/// The batches that have been read from one socket and not yet delivered: the front of its queue.
 struct Front {
     batches: VecDeque<Batch>,
     /// Whether the socket may hold more.
@@ -102,7 +102,7 @@ impl Front {
 /// `None`.
 pub struct Inbox {
     arena: Vec<u8>,
-    /// That of the sparse socket, and then those of the bulk lanes.
+    /// The front of the sparse socket, and then those of the bulk lanes.
     fronts: Box<[Front]>,
     /// When the last delivered sparse batch arrived.
     sparse_arrived: Duration,
@@ -197,7 +197,7 @@ impl Inbox {
             if socket == SPARSE {
                 self.sparse_arrived = batch.arrived;
             } else if self.fronts[SPARSE].needs_read() {
-                // A lane is not to blame for its wait behind a backlog in the sparse socket.
+                // Time spent waiting behind a backlog in the sparse socket does not count as this lane's delay.
                 delay = self.sparse_arrived.saturating_sub(batch.arrived);
             }
             let is_stale = socket != SPARSE && delay > DELAY_MAX;
@@ -209,6 +209,7 @@ impl Inbox {
         }
     }
 
+    /// Returns the socket whose batch is delivered next, by the rules of this module, or `None` to end the turn.
     fn choose(&mut self) -> Option<usize> {
         let fronts = &self.fronts;
         let count = self.fronts.len();

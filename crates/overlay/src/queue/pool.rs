@@ -51,7 +51,9 @@ pub(super) struct Pool<T> {
     layout: [(usize, usize, usize); SIZES],
     /// For each slot that has been used, its packet and the next slot of its list.
     slots: [Vec<(Option<Packet<T>>, u16)>; SIZES],
+    /// For each size, the slots that were used and are free again.
     free: [Vec<u16>; SIZES],
+    /// The slot into which the next packet is read.
     spare: u16,
 }
 

@@ -42,7 +42,8 @@ impl PathSelector {
         Some(self.replacement(&health).unwrap_or(preferred))
     }
 
-    /// Returns whether the tunnels before `last_resort` offer no escape from one that is avoided.
+    /// Returns whether the preferred tunnel before index `last_resort` is avoided for its loss, and none of the others
+    /// there can replace it.
     pub(super) fn are_all_lossy(&self, last_resort: usize) -> bool {
         let is_avoided = |index| self.loss.is_avoided(index);
         if !(0..last_resort).any(is_avoided) {
@@ -52,6 +53,7 @@ impl PathSelector {
         choose_tunnel(health).is_some_and(is_avoided) && self.replacement(health).is_none()
     }
 
+    /// Returns the first working tunnel that may replace an avoided one.
     fn replacement(&self, health: &[TunnelHealth]) -> Option<usize> {
         (0..health.len()).find(|index| {
             let is_working = health[*index].established && !health[*index].on_hold;

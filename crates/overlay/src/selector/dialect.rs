@@ -25,25 +25,26 @@ const HANDOVER_TIME: Duration = Duration::from_secs(5);
 /// How the probes of a link are sent.
 #[derive(Debug)]
 pub(super) enum Dialect {
-    /// Not at all, until the peer's hello arrives.
+    /// No probes are sent until the peer's hello arrives.
     Awaited,
     /// In the forms that Weave Net and older Weft releases answer.
     Translated,
-    /// As messages.
+    /// As Weft's authenticated probe messages.
     Native(Session),
 }
 
-/// What this end has said about the dialect.
+/// The state of this end's hello.
 #[derive(Debug)]
 pub(super) struct Greeting {
-    /// `None` if the peer is Weave Net.
+    /// The key that this end's hello carries, or `None` if the peer is Weave Net.
     pub(super) key: Option<HelloKey>,
     pub(super) is_sent: bool,
     pub(super) repeat_at: Option<Instant>,
 }
 
 impl PathSelector {
-    /// Returns to the probes that any next process knows. If none takes over, the hello is repeated.
+    /// Withdraws the hello and returns to heartbeats, which every release understands. If no new process takes over,
+    /// the hello is repeated.
     pub fn prepare_handover(&mut self, now: Instant) {
         if std::mem::take(&mut self.greeting.is_sent) {
             let withdrawal = self.sleeve_control(TAG_HELLO, Vec::new());
@@ -98,6 +99,7 @@ impl PathSelector {
         self.restart_probing(now);
     }
 
+    /// Switches all tunnels to the heartbeats and MTU tests of Weave Net.
     pub(super) fn start_translating(&mut self, now: Instant) {
         if self.is_translated() {
             return;
@@ -121,7 +123,7 @@ impl PathSelector {
         Some(OverlayControl { index, tag, body })
     }
 
-    /// The peer will not answer the probes of the other dialect.
+    /// Forgets all outstanding probes and probes again, because the peer will not answer those in the previous format.
     fn restart_probing(&mut self, now: Instant) {
         self.log.forget(|_| true);
         self.entries

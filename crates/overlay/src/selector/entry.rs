@@ -13,20 +13,21 @@ use crate::path::{Path, PathConfig};
 use crate::path_state::{Overhead, PathState};
 use crate::tunnel::{Direction, TunnelConfig};
 
-/// One kind of the common list.
+/// One tunnel of a kind that both ends support.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) kind: Kind,
-    /// Its place in that list, by which messages name it; `None` in compatibility mode.
+    /// The kind's position in the list of common kinds, by which control messages name it; `None` in compatibility
+    /// mode.
     pub(super) index: Option<u8>,
     pub(super) health: TunnelHealth,
-    /// When its probation ends.
+    /// When the tunnel's hold-down time ends, after it has recovered.
     pub(super) trusted_at: Option<Instant>,
-    /// Whether it waits to be needed before it begins.
+    /// Whether this is a standby tunnel that has not been started yet.
     pub(super) is_in_reserve: bool,
     /// Whether it was ever established.
     pub(super) has_worked: bool,
-    /// Whether it heard the peer since another one said that something is lost.
+    /// Whether the peer was heard through this tunnel since any tunnel was last found blocked.
     pub(super) is_heard: bool,
     pub(super) hold_count: u32,
     /// `None`: could not be prepared. It keeps its index, and its messages are dropped.
@@ -70,7 +71,7 @@ impl Entry {
             ticks: config.ticks,
             is_quiet,
             has_lanes: is_quiet && writes_outer_header,
-            is_mute: machine.as_ref().is_some_and(TunnelStateMachine::lacks_acks),
+            acks_only_once: machine.as_ref().is_some_and(TunnelStateMachine::lacks_acks),
         };
         let is_encrypted = config.protection.cipher().is_some();
         let overhead = machine
@@ -158,8 +159,8 @@ impl Entry {
         )
     }
 
-    /// Has the TCP tunnel probed only while its connection is open.
-    pub(super) fn follow_stream(&mut self, now: Instant) {
+    /// Starts or stops probing the TCP tunnel, so that it is probed only while its connection is open.
+    pub(super) fn sync_tcp_probing(&mut self, now: Instant) {
         let Some(TunnelStateMachine::Tcp(tcp)) = &self.machine else {
             return;
         };

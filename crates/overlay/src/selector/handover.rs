@@ -8,7 +8,7 @@ use super::{PathSelector, choose_tunnel};
 use crate::path_state::MarkFaults;
 use crate::tunnel::Direction;
 
-/// By their numbers in a record.
+/// The blocked directions, indexed by their number in a handover record.
 const BLOCKED: [Option<Direction>; 4] = [
     None,
     Some(Direction::Outward),
@@ -19,7 +19,7 @@ const BLOCKED: [Option<Direction>; 4] = [
 impl PathSelector {
     /// Serialises the state and health of every tunnel for the next process in a handover.
     pub(crate) fn save_state(&self, out: &mut Writer) {
-        // The connection of the last resort is not handed over, and release 0.1.0 does not know the kind.
+        // The TCP tunnel's connection is not handed over, and release 0.1.0 does not know the kind.
         let entries = || self.entries.iter().filter(|entry| !entry.is_last_resort());
         out.put(&self.established).put(&entries().count());
         for entry in entries() {
@@ -85,7 +85,8 @@ impl PathSelector {
                 entry.path.resume(path, entry.health.blocked, now);
             }
         }
-        // Only silence keeps a connection with a working tunnel from being established.
+        // The flag is not saved: a connection that has a working tunnel but is not established must have a silent
+        // peer.
         self.is_silent = !self.established && self.health().iter().any(|health| health.established);
         self.resume_faults(from, now);
         self.start_translating(now);

@@ -34,7 +34,8 @@ struct Candidate {
 pub(super) struct Moves {
     /// Whether datagrams have the source address of the link's TCP connection, and not that of the current route.
     pub(super) is_source_pinned: bool,
-    /// Whether the two have been compared. Where they are equal, the route chooses, so that its changes apply at once.
+    /// Whether the link's source address has been compared with the route's. If they are equal, the route chooses, so
+    /// that route changes apply at once.
     is_source_compared: bool,
     /// When the other source address is taken, unless the one in use replies first.
     change_source_at: Option<Instant>,
@@ -59,7 +60,7 @@ impl Moves {
 
 impl PathSelector {
     /// Handles the source address of a probe. Returns it if the reply has to go there, and not to the tunnel's address.
-    pub(super) fn follow_source(
+    pub(super) fn handle_probe_source(
         &mut self,
         index: usize,
         from: SocketAddr,
@@ -82,7 +83,7 @@ impl PathSelector {
         }
 
         if is_newest && (self.config.may_move || from.ip() == current.ip()) {
-            entry.path.testify(now);
+            entry.path.probe_as_witness(now);
             let is_same =
                 |known: &Candidate| known.address == from && now < known.probed_at + CANDIDATE_TIME;
             self.moves.candidate = self.moves.candidate.filter(is_same).or(Some(Candidate {
@@ -116,7 +117,7 @@ impl PathSelector {
     }
 
     /// Handles the addresses of a reply. It counts for the address that it comes from.
-    pub(super) fn follow_reply(
+    pub(super) fn handle_reply_addresses(
         &mut self,
         index: usize,
         record: &Record,
@@ -145,15 +146,16 @@ impl PathSelector {
             _ => {
                 self.moves.change_source_at = None;
                 let is_from_current = from == self.sleeve_address();
-                let is_refuted = |candidate: &mut Candidate| candidate.probed_at <= record.sent_at;
+                let is_older_than_probe =
+                    |candidate: &mut Candidate| candidate.probed_at <= record.sent_at;
                 self.moves
                     .candidate
-                    .take_if(|candidate| is_from_current && is_refuted(candidate));
+                    .take_if(|candidate| is_from_current && is_older_than_probe(candidate));
             }
         }
     }
 
-    /// Changes the addresses whose former one has had its time to reply.
+    /// Switches to a new remote or local address, once the old one has had its time to reply.
     pub(super) fn run_moves(&mut self, now: Instant) {
         let Some(sleeve) = self.position(Kind::Sleeve) else {
             return;
@@ -176,7 +178,7 @@ impl PathSelector {
                 "the peer is now reached from another local address"
             );
             self.change_source();
-            (0..self.entries.len()).for_each(|index| self.follow_move(index, now));
+            (0..self.entries.len()).for_each(|index| self.handle_address_change(index, now));
         }
 
         let can_compare =
@@ -188,14 +190,14 @@ impl PathSelector {
 
     fn change_source(&mut self) {
         self.moves.is_source_pinned = !self.moves.is_source_pinned;
-        // Their replies would now speak of the source in use.
+        // The two source addresses have swapped roles, so replies to outstanding probes would be misread.
         self.log
             .forget(|record| record.purpose == Purpose::OtherSource);
         self.outputs.push_back(SelectorOutput::Changed);
     }
 
     /// Tells a path that it has other addresses.
-    pub(super) fn follow_move(&mut self, index: usize, now: Instant) {
+    pub(super) fn handle_address_change(&mut self, index: usize, now: Instant) {
         if let Some(overhead) = self.entries[index].overhead() {
             self.entries[index].path.handle_move(overhead, now);
             self.note_outage(index);

@@ -18,7 +18,8 @@ use crate::probe::{Probe, Purpose, Subject};
 use crate::sleeve::params::{MessageFrame, ReceivedMessage};
 
 impl PathSelector {
-    /// Advances all estimators and sends their probes. Returns whether one has asked for witnesses.
+    /// Advances all estimators and sends their probes. Returns whether a path in doubt caused all tunnels and the TCP
+    /// link to be probed.
     pub(super) fn run_paths(&mut self, host: &mut HostLoad, now: Instant) -> bool {
         let mut context = Context {
             now,
@@ -50,7 +51,7 @@ impl PathSelector {
         has_witnesses
     }
 
-    /// Sends a probe through a tunnel, in the link's dialect.
+    /// Sends a probe through a tunnel, in the format that the peer understands.
     pub(super) fn send_probe(
         &mut self,
         index: usize,
@@ -168,7 +169,8 @@ impl PathSelector {
         }
     }
 
-    /// Declares the link silent if neither the tunnel in use nor any witness replies. UDP is then not to blame.
+    /// Declares the link silent if neither the tunnel in use nor any other tunnel or the TCP link replies. The cause
+    /// is then not blocked UDP.
     pub(super) fn detect_silence(&mut self, now: Instant) {
         let Some(path) = self.best.map(|best| &self.entries[best].path) else {
             return;
@@ -177,7 +179,7 @@ impl PathSelector {
         let Some(since) = since.filter(|_| !self.is_silent && !self.is_translated()) else {
             return;
         };
-        // The kernel of a frozen daemon still forwards.
+        // If the peer's daemon is frozen, its kernel still forwards frames. Wait longer while frames arrive.
         let frames_arrive = self.activity.received_after >= Some(since + path.probe_timeout());
         if frames_arrive && now < since + PATIENCE {
             return;
@@ -205,15 +207,16 @@ impl PathSelector {
         }
     }
 
-    /// Has every tunnel probed now.
-    pub(super) fn testify_all(&mut self, now: Instant) {
+    /// Probes every tunnel now.
+    pub(super) fn probe_all_tunnels(&mut self, now: Instant) {
         for entry in &mut self.entries {
-            entry.path.testify(now);
+            entry.path.probe_as_witness(now);
         }
     }
 
+    /// Probes all tunnels, the TCP link and the other source address, to tell one blocked path from a dead peer.
     fn ask_witnesses(&mut self, now: Instant) {
-        self.testify_all(now);
+        self.probe_all_tunnels(now);
         self.activity.request_counts(now);
 
         let probe = Message {
@@ -276,16 +279,18 @@ impl PathSelector {
         let mut route = ProbeRoute::default();
         match via {
             Via::Link => {
-                // The peer has doubts about a tunnel, and the other direction often shares its fate.
-                self.testify_all(now);
+                // A probe over the link means that the peer suspects a tunnel. Both directions often fail together, so
+                // probe ours too.
+                self.probe_all_tunnels(now);
                 self.activity.request_counts(now);
             }
             Via::Tunnel(index) => {
                 if self.entries[index].path.limits().mark_faults.marks_inbound {
                     reply.flags |= flags::IGNORES_ECN;
                 }
-                route.to = source
-                    .and_then(|(from, novelty)| self.follow_source(index, from, novelty, now));
+                route.to = source.and_then(|(from, novelty)| {
+                    self.handle_probe_source(index, from, novelty, now)
+                });
                 if route.to.is_some() {
                     reply.flags |= flags::NEW_ADDRESS;
                 }
@@ -314,7 +319,7 @@ impl PathSelector {
             matches!(record.purpose, Purpose::Candidate(_) | Purpose::OtherSource);
         if let Via::Tunnel(index) = record.via {
             self.succession.proven_at = self.succession.proven_at.max(Some(record.sent_at));
-            self.follow_reply(index, record, reply, from);
+            self.handle_reply_addresses(index, record, reply, from);
             if !is_for_other_addresses {
                 self.credit_path(index, record, true, now);
             }
@@ -379,7 +384,8 @@ impl PathSelector {
             let rtt = now.saturating_duration_since(record.sent_at);
             self.loss.handle_rtt(index, rtt, now);
         }
-        // No message can end a silence that began before the peer's handover.
+        // A peer that returned to heartbeats for a handover sends no more messages, so this acknowledgement must end
+        // the silence.
         self.is_silent &= !self.is_translated();
     }
 

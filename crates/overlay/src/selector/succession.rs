@@ -21,7 +21,7 @@ use crate::renewal::OVERLAP;
 const STALL_MIN: Duration = Duration::from_secs(1);
 /// The same on a lossy or full path, where TCP backs off and a new connection would fare no better.
 const STALL_MIN_UNDER_LOSS: Duration = Duration::from_secs(25);
-/// How long the accepting end leaves the new dial to the other end.
+/// How long the end that accepted the link waits for the other end to redial, before it dials itself.
 const DIALLER_PRECEDENCE: Duration = Duration::from_secs(2);
 /// The probes after a reset, of which one must be answered.
 const RESET_PROBES: u32 = 3;
@@ -35,7 +35,7 @@ impl PathSelector {
             return;
         }
         if self.succession.proven_at < Some(since) {
-            return self.testify_all(now);
+            return self.probe_all_tunnels(now);
         }
 
         let loss = self.loss();
@@ -93,15 +93,19 @@ impl PathSelector {
             *until = last_arrival.min(*until);
         }
 
-        let is_alone = std::mem::take(&mut self.succession.has_inherited) && !has_peer_inherited;
-        if let Some(index) = self.position(Kind::Wireguard).filter(|_| is_alone) {
+        let has_inherited_alone =
+            std::mem::take(&mut self.succession.has_inherited) && !has_peer_inherited;
+        if let Some(index) = self
+            .position(Kind::Wireguard)
+            .filter(|_| has_inherited_alone)
+        {
             // The peer has dropped the session. Recreating the WireGuard peer starts a handshake.
             self.entries[index].hold_count += 1;
             self.outputs.push_back(SelectorOutput::Changed);
         }
     }
 
-    /// Handles the peer's word that the link's TCP connection has stopped working.
+    /// Handles the peer's report that the link's TCP connection has stopped working.
     pub(super) fn handle_link_down(&mut self, now: Instant) {
         if self.config.outbound {
             self.request_new_link(now, now);
@@ -139,7 +143,8 @@ impl PathSelector {
         self.succession.reset = Some(reset);
     }
 
-    /// Has the link dialled again. Only the end that dialled it is known to be able to, so the other tells it first.
+    /// Requests a redial of the link. Only the end that dialled it is known to be able to dial, so the accepting end
+    /// first asks that end to do it.
     fn request_new_link(&mut self, down_since: Instant, now: Instant) {
         if !self.config.outbound {
             self.send_link_probe(flags::LINK_DOWN, now);

@@ -22,6 +22,7 @@ pub(super) struct Reset {
     pub(super) at: Instant,
     /// The probes that were sent since then, until one is answered.
     pub(super) probes: u32,
+    /// When to send the next probe, repeat the request for a new link, or give up.
     pub(super) due: Instant,
 }
 

@@ -11,11 +11,11 @@ use crate::tunnel::Direction;
 
 impl PathSelector {
     /// Updates the health of all tunnels, and then chooses among them.
-    pub(super) fn follow_verdicts(&mut self, now: Instant) {
+    pub(super) fn apply_verdicts(&mut self, now: Instant) {
         for index in 0..self.entries.len() {
             if let Some(verdict) = self.entries[index].verdict(self.is_translated()) {
-                self.follow_reachability(index, verdict, now);
-                self.follow_hold(index, verdict.is_on_hold);
+                self.update_reachability(index, verdict, now);
+                self.update_hold(index, verdict.is_on_hold);
             }
         }
         self.choose_or_fail(None);
@@ -37,22 +37,27 @@ impl PathSelector {
         }
     }
 
-    /// Starts the tunnels that wait to be needed, if they are. Returns whether the one in reserve has begun.
+    /// Starts the standby tunnel and the TCP tunnel if they are needed. Returns whether the standby tunnel was
+    /// started.
     pub(super) fn start_standby_tunnels(&mut self, now: Instant) -> bool {
         let mut has_begun = false;
         for index in 0..self.entries.len() {
-            let is_out = |entry: &Entry| !entry.health.is_alive || entry.health.blocked.is_some();
-            if self.entries[index].is_in_reserve && self.entries[..index].iter().all(is_out) {
+            let is_dead_or_blocked =
+                |entry: &Entry| !entry.health.is_alive || entry.health.blocked.is_some();
+            if self.entries[index].is_in_reserve
+                && self.entries[..index].iter().all(is_dead_or_blocked)
+            {
                 self.entries[index].begin(now);
                 has_begun = true;
             }
             if self.entries[index].is_last_resort() {
-                self.tell_last_resort(index, now);
+                self.update_tcp_tunnel_need(index, now);
             }
         }
         has_begun
     }
 
+    /// Ends the hold-down times that have expired.
     pub(super) fn end_probations(&mut self, now: Instant) {
         for entry in &mut self.entries {
             entry.trusted_at.take_if(|at| *at <= now);
@@ -72,7 +77,7 @@ impl PathSelector {
             .filter_map(|entry| entry.path.underlay_mtu_bytes());
         let path_mtu_bytes = path_mtus.max();
 
-        let judge = |entry: &Entry| {
+        let effective_health = |entry: &Entry| {
             let health = TunnelHealth {
                 on_hold: entry.health.on_hold || entry.is_in_reserve,
                 // Any other tunnel that works is better than the last resort, even on probation.
@@ -85,9 +90,9 @@ impl PathSelector {
             };
             // Either end may have ended the other tunnel alone, which then never reports recovery. While that tunnel
             // lives and only our direction is lost, hearing the peer proves nothing.
-            let stands =
+            let is_still_blocked =
                 |lost: &TunnelHealth| lost.is_alive && lost.blocked == Some(Direction::Outward);
-            let lost = lost.filter(|lost| stands(lost) || !entry.is_heard);
+            let lost = lost.filter(|lost| is_still_blocked(lost) || !entry.is_heard);
             let lost = lost.and_then(|lost| lost.blocked);
             let is_narrow = path_mtu_bytes
                 .is_some_and(|bytes| bytes < params.mtu_bytes + params.overhead_bytes());
@@ -98,11 +103,12 @@ impl PathSelector {
                 ..health
             }
         };
-        self.entries.iter().map(judge).collect()
+        self.entries.iter().map(effective_health).collect()
     }
 
-    /// It is needed once a tunnel has been found blocked and none works, and while all that work keep losing packets.
-    fn tell_last_resort(&mut self, index: usize, now: Instant) {
+    /// Tells the TCP tunnel whether it is needed. It is needed once a tunnel has been found blocked and none works,
+    /// and while all that work keep losing packets.
+    fn update_tcp_tunnel_need(&mut self, index: usize, now: Instant) {
         let others = || self.entries[..index].iter().map(|entry| entry.health);
         let is_blocked = others().any(|other| other.blocked.is_some())
             && !others().any(|other| other.established && !other.on_hold);
@@ -112,7 +118,9 @@ impl PathSelector {
         }
     }
 
-    fn follow_reachability(&mut self, index: usize, verdict: Verdict, now: Instant) {
+    /// Applies a verdict to a tunnel's health, starts its hold-down time if it has recovered, and logs a newly blocked
+    /// direction.
+    fn update_reachability(&mut self, index: usize, verdict: Verdict, now: Instant) {
         let entry = &mut self.entries[index];
         let before = entry.health;
         (entry.health.established, entry.health.blocked) = (verdict.works, verdict.blocked);
@@ -148,12 +156,14 @@ impl PathSelector {
         }
     }
 
-    fn follow_hold(&mut self, index: usize, is_on_hold: bool) {
+    /// Puts a tunnel on hold or takes it off. A sleeve tunnel that cannot be kept on hold fails instead.
+    fn update_hold(&mut self, index: usize, is_on_hold: bool) {
         let entry = &mut self.entries[index];
         // Only a Weft peer keeps a tunnel that has timed out, and only if the link has another.
         let can_wait = self.config.paths.is_some() || self.config.tcp_seed.is_some();
         if is_on_hold && entry.kind == Kind::Sleeve && !can_wait {
-            return self.follow_failed(index, "timed out waiting for UDP heartbeat".to_owned());
+            return self
+                .handle_tunnel_failure(index, "timed out waiting for UDP heartbeat".to_owned());
         }
 
         let was_on_hold = std::mem::replace(&mut entry.health.on_hold, is_on_hold);
@@ -166,7 +176,8 @@ impl PathSelector {
         }
     }
 
-    pub(super) fn follow_failed(&mut self, index: usize, reason: String) {
+    /// Marks a tunnel as permanently failed, and selects another or fails the connection.
+    pub(super) fn handle_tunnel_failure(&mut self, index: usize, reason: String) {
         let entry = &mut self.entries[index];
         entry.health.is_alive = false;
         entry.health.established = false;
@@ -178,6 +189,7 @@ impl PathSelector {
         self.choose_or_fail(Some(reason));
     }
 
+    /// Selects the tunnel that carries traffic, and reports a change.
     pub(super) fn choose_again(&mut self) {
         // While the peer is silent, nothing says that another tunnel is better.
         let is_kept = |best: &usize| self.is_silent && self.entries[*best].health.established;

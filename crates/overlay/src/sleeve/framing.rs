@@ -28,7 +28,7 @@ pub const COUNTER_MAX: u64 = (1 << 63) - (1 << 32);
 /// Where keys are renewed, the eight bits of the counter field below that of DF name the key (docs/protocol/extensions.md).
 const KEY_ID_SHIFT: u32 = 55;
 const KEY_ID_BITS: u64 = 0xff << KEY_ID_SHIFT;
-/// Numbers stop below those.
+/// The upper bound of sequence numbers on a tunnel whose counter field holds a key id.
 const NAMED_COUNTER_MAX: u64 = (1 << KEY_ID_SHIFT) - (1 << 32);
 /// The number of datagrams that one renewed key may encrypt in each of the two sequence spaces (DF and non-DF).
 pub const NUMBERS_PER_KEY: u64 = GcmKey::MESSAGES_MAX / 2;
@@ -42,7 +42,7 @@ pub struct SleeveTunnel {
     protection: Protection,
     outbound: bool,
     keys: Option<Keys>,
-    /// Where the numbers of the key that seals end: without DF, and with.
+    /// The first sequence number that the encryption key may no longer use, in the non-DF and the DF space.
     ends: [u64; 2],
     numbers: Arc<Numbers>,
     /// The tunnel with the next keys. A thread whose batch began before the renewal may meet a datagram that needs
@@ -53,7 +53,7 @@ pub struct SleeveTunnel {
 /// The sequence numbers and replay window, which survive key changes.
 #[derive(Default)]
 struct Numbers {
-    /// Without DF, and with.
+    /// The next sequence number to send, in the non-DF and the DF space.
     next: [AtomicU64; 2],
     /// Shared by the receiving threads, so that no number is accepted twice.
     replay: Mutex<ReplayWindow>,
@@ -115,7 +115,7 @@ impl Keys {
     }
 }
 
-/// Seals or opens one direction.
+/// The key that encrypts or decrypts one direction.
 enum PacketKey {
     Secretbox(DirectionKey),
     AesGcm(Box<GcmKey>),
@@ -292,14 +292,15 @@ impl SleeveTunnel {
             .get_mut(PLAIN_HEADER_BYTES..)
             .ok_or(DatagramError::NoSender)?;
         let (field, sealed) = parse_sealed_body(body)?;
-        let key = self.opener(field & keys.id_bits);
+        let key = self.decrypt_key_with_id(field & keys.id_bits);
         key.and_then(|key| key.open_in_place(field, sealed).ok())
             .ok_or(DatagramError::Undecryptable)?;
         Ok(self.replay_window().accept(field & !keys.id_bits))
     }
 
+    /// Returns the decryption key with this id, from this tunnel or one of its successors.
     #[inline]
-    fn opener(&self, id: u64) -> Option<&PacketKey> {
+    fn decrypt_key_with_id(&self, id: u64) -> Option<&PacketKey> {
         let mut tunnel = self;
         loop {
             let mut keys = tunnel.keys.iter().flat_map(|keys| &keys.open);

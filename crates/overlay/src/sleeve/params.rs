@@ -50,7 +50,7 @@ pub struct SleeveParams {
     pub fragments_arrive: bool,
     /// Whether probes showed that GSO batches get through. If not, datagrams are sent one by one.
     pub allows_gso: bool,
-    /// The marks of the outer header that the path mistreats.
+    /// How the path mishandles the TTL and ECN fields of the outer header.
     pub mark_faults: MarkFaults,
 }
 

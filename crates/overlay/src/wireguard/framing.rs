@@ -225,13 +225,13 @@ impl Framing for WireguardFraming {
 
     #[inline]
     fn seal(&self, tunnel: &WireguardTunnel, _: bool, datagram: &mut [u8]) -> bool {
-        let Encryptor::Userspace(lane) = &tunnel.encryptor else {
+        let Encryptor::Userspace(userspace_peer) = &tunnel.encryptor else {
             return true;
         };
         let packet = &mut datagram[DATA_HEADER_BYTES..];
         let packet_bytes = u16::from_be_bytes([packet[2], packet[3]]);
         packet[usize::from(packet_bytes)..].fill(0);
-        lane.seal(datagram)
+        userspace_peer.seal(datagram)
     }
 
     #[inline]

@@ -43,7 +43,8 @@ pub(super) fn adopt_wireguard(config: &Config) -> Result<Option<AdoptedInterface
     Ok(adopted)
 }
 
-/// WireGuard, if it is wanted and can be had, and what its thread is to take. Without it there is sleeve.
+/// Starts WireGuard if it is configured and available. For userspace WireGuard, also returns the input queue of its
+/// handshake thread. Without WireGuard, traffic uses sleeve.
 pub(super) fn start_wireguard(
     config: &Config,
     (kernel, adopted): (Option<&KernelDatapath>, Option<AdoptedInterface>),
@@ -52,7 +53,7 @@ pub(super) fn start_wireguard(
 ) -> Option<(Arc<Wireguard>, Option<InputReceiver>)> {
     let mut wanted = config.wireguard.clone()?;
     wanted.prefers_kernel &= kernel.is_some();
-    // Without programs it is gone by now.
+    // Without eBPF programs, the adopted interface has already been removed as a leftover.
     let adopted = adopted.filter(|_| kernel.is_some());
 
     let place = (config.listen, config.port);
@@ -71,27 +72,27 @@ pub(super) fn start_wireguard(
 }
 
 /// The eBPF programs if they are wanted, or why there are none.
-type Behind = Result<Option<(KernelDatapath, BpfEvents)>, String>;
+type EbpfOutcome = Result<Option<(KernelDatapath, BpfEvents)>, String>;
 
-/// Makes the TAP: behind the eBPF programs if it can be. Of what a killed daemon forwarded, only what is for `adopted`
-/// tunnel addresses goes on, if there are any.
+/// Creates the TAP, behind the eBPF programs if they can be loaded. If `adopted` is a range of tunnel addresses, a
+/// killed daemon's forwarding entries are kept only for addresses in that range.
 pub(super) fn open(
     port: &str,
     config: &Config,
     adopted: Option<Cidr>,
-) -> Result<(Vec<Tap>, Behind), TapError> {
+) -> Result<(Vec<Tap>, EbpfOutcome), TapError> {
     let Some(wanted) = &config.fastdp else {
         return Ok((open_as_port(port, config)?, Ok(None)));
     };
-    let behind = match open_behind_kernel(port, config, wanted, adopted) {
+    let ebpf_outcome = match open_behind_kernel(port, config, wanted, adopted) {
         Ok((taps, kernel)) => return Ok((taps, Ok(Some(kernel)))),
-        Err(error) if wanted.can_tunnel => Err(complain(&error)),
+        Err(error) if wanted.can_tunnel => Err(report_no_fastdp(&error)),
         Err(why) => {
             tracing::info!("bridge bypass is off: {why}");
             Ok(None)
         }
     };
-    Ok((open_as_port(port, config)?, behind))
+    Ok((open_as_port(port, config)?, ebpf_outcome))
 }
 
 /// Makes a TAP that is itself the port of the bridge.
@@ -116,14 +117,14 @@ fn open_behind_kernel(
     prepare_tap(SLEEVE_TAP_NAME, mtu_bytes, wanted.gso_max_bytes).map_err(FastdpError::from)?;
 
     let setup = setup(port, config, wanted, adopted);
-    // The name may have been another one.
+    // A killed daemon may have used the other of the two port names.
     let names = [TAP_NAME, FALLBACK_TAP_NAME].into_iter();
     for other in names.filter(|name| *name != port) {
         remove_leftover(other).map_err(FastdpError::from)?;
     }
 
     let (kernel, bpf_events) = KernelDatapath::new(Fastdp::start(&setup)?, wanted.restart_grace);
-    // No programs rely on the seals of a killed daemon any more.
+    // No eBPF program relies on the IPsec associations of a killed daemon any more.
     if adopted.is_some() {
         ipsec::remove_all().map_err(FastdpError::from)?;
     }
@@ -138,7 +139,7 @@ pub(super) fn setup<'p>(
     port: &'p str,
     config: &Config,
     wanted: &FastdpConfig,
-    goes_on_within: Option<Cidr>,
+    kept_range: Option<Cidr>,
 ) -> FastdpSetup<'p> {
     FastdpSetup {
         port,
@@ -148,12 +149,12 @@ pub(super) fn setup<'p>(
         has_proxy_arp: wanted.has_proxy_arp,
         copies_dscp: config.copies_dscp,
         mac_table_size: wanted.mac_table_size,
-        keep_only_range: goes_on_within,
+        keep_only_range: kept_range,
     }
 }
 
 /// Logs why the fast datapath is unavailable. Returns only the first line, because the eBPF verifier prints thousands.
-fn complain(why: &StartError) -> String {
+fn report_no_fastdp(why: &StartError) -> String {
     tracing::warn!(%why, "the fast datapath is not available, so all traffic uses sleeve");
     let why = why.to_string();
     let why = why.lines().next().unwrap_or_default();

@@ -173,9 +173,10 @@ impl Successor {
     }
 }
 
-/// All but the eBPF programs, and whether there are any.
+/// Reads everything but the eBPF programs from a handover message. Also returns whether the old process has eBPF
+/// programs.
 fn unpack(config: &Config, contents: &mut FdMessageReader<'_>) -> Option<(Parts, bool)> {
-    let ((is_usual, queues), (has_fastdp, has_wireguard)): ((bool, usize), _) =
+    let ((has_usual_port_name, queues), (has_fastdp, has_wireguard)): ((bool, usize), _) =
         contents.record.take()?;
     let troubles = contents.record.take()?;
 
@@ -200,7 +201,7 @@ fn unpack(config: &Config, contents: &mut FdMessageReader<'_>) -> Option<(Parts,
     }
 
     let parts = Parts {
-        port_name: if is_usual {
+        port_name: if has_usual_port_name {
             TAP_NAME
         } else {
             FALLBACK_TAP_NAME

@@ -8,15 +8,15 @@ use overlay::queue::flow_queue::{Capacity, Congestion, FlowQueue};
 
 /// The length of a record's header.
 pub(super) const HEAD_BYTES: usize = 4;
-/// About 2 MiB.
+/// The capacity of the flow queue, which takes about 2 MiB.
 const CAPACITY: Capacity = [256, 32, 16];
 
-/// What waits for one connection.
+/// The data that waits to be written to one TCP connection.
 #[derive(Default)]
 pub(super) struct Outbox {
     /// The rest of a record that the kernel took in part.
     unsent: Vec<u8>,
-    /// The records behind it, each with its number of datagrams. A connection that was never full has no queue.
+    /// The records behind `unsent`, each with its number of datagrams. A connection that was never full has no queue.
     queue: Option<FlowQueue<u64>>,
 }
 

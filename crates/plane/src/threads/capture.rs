@@ -25,7 +25,8 @@ const CAPACITY: Capacity = [1024, 128, 64];
 /// A turn sends this many frames or bytes.
 const TURN_FRAMES: usize = 64;
 const TURN_BYTES: usize = 48 << 10;
-/// A turn reads much more, so that a flood overflows its own queue and not the TAP's.
+/// A turn reads much more than it sends, so that a flood overflows its own flow's queue and not the TAP's, which all
+/// flows share.
 const READ_FRAMES: usize = 8 * TURN_FRAMES;
 const READ_BYTES: usize = 64 * TURN_BYTES;
 /// How long TCP acknowledgements may wait for others while the thread has more to receive.

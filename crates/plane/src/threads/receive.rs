@@ -128,6 +128,7 @@ impl<'s> Receive<'s> {
         }
     }
 
+    /// Reads one listener's sockets, and decrypts and forwards one turn's datagrams.
     fn serve(&mut self, index: usize) {
         let shared = self.shared;
         let listener = &mut self.listeners[index];

@@ -59,23 +59,25 @@ impl Wireguard {
         let all = self.userspace()?.device().peer_snapshots();
         let mut out = Writer::default();
         out.put(&all.len());
-        for (key, conversation) in &all {
-            let endpoint = conversation.endpoint.map(|at| (at.address, at.local));
-            out.put(&(key.0, endpoint))
-                .put(&(conversation.last_timestamp, conversation.last_handshake));
-            out.put(&conversation.sessions.len());
-            for session in &conversation.sessions {
+        for (key, snapshot_of_peer) in &all {
+            let endpoint = snapshot_of_peer.endpoint.map(|at| (at.address, at.local));
+            out.put(&(key.0, endpoint)).put(&(
+                snapshot_of_peer.last_timestamp,
+                snapshot_of_peer.last_handshake,
+            ));
+            out.put(&snapshot_of_peer.sessions.len());
+            for session in &snapshot_of_peer.sessions {
                 let SessionSnapshot {
                     keys,
                     indices,
-                    flags: standing,
-                    created_at: born,
+                    flags: session_flags,
+                    created_at: session_created_at,
                     counters: numbers,
                 } = session.snapshot();
                 out.bytes(keys[0])
                     .bytes(keys[1])
-                    .put(&(indices, standing))
-                    .put(&(born, numbers));
+                    .put(&(indices, session_flags))
+                    .put(&(session_created_at, numbers));
             }
         }
 
@@ -94,16 +96,16 @@ impl Wireguard {
         for _ in 0..from.take::<usize>()? {
             let (key, endpoint): (_, Option<_>) = from.take()?;
             let endpoint = endpoint.map(|(address, local)| Endpoint { address, local });
-            let (latest, shaken) = from.take()?;
+            let (latest, handshake_at) = from.take()?;
             let mut sessions = Vec::new();
             for _ in 0..from.take::<usize>()? {
                 let keys = [from.key()?, from.key()?];
-                let ((indices, standing), (born, numbers)) = from.take()?;
+                let ((indices, session_flags), (session_created_at, numbers)) = from.take()?;
                 let handed = SessionSnapshot {
                     keys,
                     indices,
-                    flags: standing,
-                    created_at: born,
+                    flags: session_flags,
+                    created_at: session_created_at,
                     counters: numbers,
                 };
                 sessions.push(with_stack_wiped(|| {
@@ -116,7 +118,7 @@ impl Wireguard {
                 PeerSnapshot {
                     endpoint,
                     last_timestamp: latest,
-                    last_handshake: shaken,
+                    last_handshake: handshake_at,
                     sessions,
                 },
                 now,

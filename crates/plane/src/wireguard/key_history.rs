@@ -4,9 +4,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// More than are renewed while one session lives: one a second for three minutes.
+/// The number of keys kept. It exceeds the most renewals in one session's life: one a second for three minutes.
 const KEYS_MAX: usize = 256;
-/// No session is older (the WireGuard paper, 6.1).
+/// The maximum age of a session (the WireGuard paper, 6.1).
 const SESSION_LIFE: Duration = wireguard::limits::REJECT_AFTER_TIME;
 
 /// The renewal numbers of a peer's recent pre-shared keys and the Unix time at which each was set, oldest first.
