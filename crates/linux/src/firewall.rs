@@ -41,6 +41,7 @@ pub(crate) struct Firewall {
     /// The tables that the last attempt failed for, so that each failure is logged once.
     failed: BTreeSet<String>,
     prober: Prober,
+    /// The test packets that were lost in the last round.
     failures: Vec<Failure>,
 }
 
@@ -83,6 +84,8 @@ impl Firewall {
             .filter_map(|failure| remedy::describe(failure, &self.traffic, &self.tables))
     }
 
+    /// Reads the other programs' tables, and writes Weft's accept rules in them. `is_thorough` discards the cached
+    /// tables, so that all are read in full.
     fn open(&mut self, is_thorough: bool) {
         if is_thorough {
             self.tables.clear();

@@ -78,6 +78,7 @@ pub struct Kernel {
     /// What other programs' firewalls must pass, as of the last call of [`Self::observe`].
     traffic: RequiredTraffic,
     firewall: Firewall,
+    /// Whether the kernel rejected the table that keeps containers from receiving their own multicasts.
     is_echo_filter_refused: bool,
     /// Docker's bridge as it was last seen, by its index.
     docker_index: Option<u32>,
@@ -261,11 +262,11 @@ impl Kernel {
             .iter()
             .filter(|(index, _)| link.is_some_and(|link| link.index == *index));
         let exposed = own.map(|(_, cidr)| *cidr).collect();
-        let generated =
+        let mac_derived_address =
             link.and_then(|link| Some((link.index, IpAddr::V6(link.mac?.link_local()))));
         let is_self_addressed = addresses
             .iter()
-            .any(|(index, cidr)| Some((*index, cidr.address())) == generated);
+            .any(|(index, cidr)| Some((*index, cidr.address())) == mac_derived_address);
 
         let (containers, lost) = self.containers.observe(&mut netlink, &links);
         let observed = Observed {
@@ -347,7 +348,7 @@ impl Kernel {
         self.firewall.blocked_traffic()
     }
 
-    /// Turns forwarding on for containers, if it is off. Returns whether it was.
+    /// Turns forwarding on for containers, if it is off. Returns whether it was off.
     pub fn enable_forwarding(&mut self, family: Family) -> io::Result<bool> {
         if family.scope() != Scope::Nobody {
             return Ok(false);
@@ -359,7 +360,8 @@ impl Kernel {
             return family.set_scope(Scope::Everybody).map(|()| true);
         }
 
-        // The rule comes first, so that the host is never a router for others.
+        // Load the rule that drops transit traffic before forwarding is turned on, so that the host never routes
+        // between its other networks.
         self.rules.transit = transit(&links, Some(family));
         self.load_table().map_err(io::Error::other)?;
         family.set_scope(Scope::Containers).map(|()| true)

@@ -28,7 +28,9 @@ pub use resolver_files::ResolverFiles;
 pub struct Netns {
     file: File,
     identity: NetnsInode,
+    /// The name, path or process by which the namespace was opened, for error messages and for reopening it.
     label: String,
+    /// A pidfd of the process through which the namespace was opened, if any.
     process: Option<OwnedFd>,
     pid: Option<u32>,
 }
@@ -275,7 +277,8 @@ impl Netns {
         let Some(pid) = self.pid else {
             return Ok(None);
         };
-        // All containers share one key, so that those whose file system hangs cannot use up the abandoned threads.
+        // `in_time` allows one blocked thread for each key, and only so many in all. All containers share one key, so
+        // that those whose file system hangs cannot use up that limit.
         let key = Path::new("resolver files");
         let timeout = Duration::from_secs(1);
         match safe_open::in_time(key, timeout, move |_| resolver_files::of_process(pid)) {

@@ -74,7 +74,8 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
         Err(error) => note(error.into()),
     }
 
-    // Without Weft's table, the host would route for everybody.
+    // Turn off the forwarding that Weft turned on: once Weft's nftables table is gone, the host would route between
+    // all its networks.
     for family in Family::ALL {
         if family.scope() == Scope::Containers
             && let Err(error) = family.set_scope(Scope::Nobody)

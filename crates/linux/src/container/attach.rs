@@ -48,14 +48,14 @@ pub struct Attached {
     pub mtu_bytes: u32,
 }
 
-/// An interface that is about to get addresses.
+/// A container interface that exists but is still waiting for its addresses.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Placeholder {
     /// The name of the host's end of the veth pair.
     pub port: String,
     /// The MAC address of the container interface.
     pub mac: MacAddr,
-    /// Whether it is down and has no address yet.
+    /// Whether the interface is down and has no address yet.
     pub is_bare: bool,
 }
 
@@ -138,6 +138,7 @@ pub enum AttachError {
 pub struct Sandbox {
     netns: Netns,
     id: NamespaceId,
+    /// A netlink socket inside the container's namespace.
     inner: Netlink,
 }
 
@@ -308,13 +309,13 @@ impl Sandbox {
     ) -> Result<(VethPair, bool), AttachError> {
         let names = VethNames::of(&config.id)?;
         if let Some(pair) = self.find(host, &config.interface)? {
-            refuse_taken(&pair.port, config.tag.as_ref())?;
+            reject_other_owner(&pair.port, config.tag.as_ref())?;
             let is_bare = self.is_bare(&pair)?;
             return Ok((pair, is_bare));
         }
 
         let links = crate::netlink::cached_links()?;
-        refuse_moved(&links, config.tag.as_ref())?;
+        reject_moved_interface(&links, config.tag.as_ref())?;
         let is_taken = links.iter().any(|link| link.name == names.host);
         let fallback = config
             .fallback_id
@@ -366,6 +367,7 @@ impl Sandbox {
         Ok(VethPair { inner, port })
     }
 
+    /// Attaches the host end to the bridge, and configures the container's end from inside its namespace.
     fn complete(
         &mut self,
         host: &mut Netlink,
@@ -401,7 +403,7 @@ impl Sandbox {
     ) -> AttachError {
         let forget_deleted = || -> Result<(), AttachError> {
             let links = Netlink::open()?.links()?;
-            refuse_moved(&links, own)?;
+            reject_moved_interface(&links, own)?;
             for index in containers.ports_of(self.id, interface) {
                 if !links.iter().any(|link| link.index == index) {
                     containers.forget(index);
@@ -412,7 +414,8 @@ impl Sandbox {
         forget_deleted().err().unwrap_or(AttachError::LinkNotFound)
     }
 
-    /// Removes addresses and those derived from them. The interface goes once it has no IPv4 address and none of Weft's.
+    /// Removes addresses and those derived from them. The interface is deleted once it has no IPv4 address, and no
+    /// IPv6 address that Weft assigned.
     pub fn detach(
         &mut self,
         containers: &Containers,
@@ -421,7 +424,7 @@ impl Sandbox {
         addresses: &[Cidr],
     ) -> Result<Detached, AttachError> {
         let Some(pair) = self.find(&mut Netlink::open()?, interface)? else {
-            // A detach that a crash interrupted may have left the rules.
+            // A detach that a crash interrupted may have left the multicast filter's rules.
             run_in(&self.netns, || {
                 sandbox_reconcile::remove_multicast_filter(interface)
             })?;
@@ -541,7 +544,7 @@ impl VethNames {
 }
 
 /// Fails if the port's tag names another owner, because an interface's addresses belong to that owner alone.
-fn refuse_taken(port: &Link, own: Option<&IfaliasTag>) -> Result<(), AttachError> {
+fn reject_other_owner(port: &Link, own: Option<&IfaliasTag>) -> Result<(), AttachError> {
     match (&port.label, own) {
         (Some(label), Some(own)) if label.ident() != own.ident() => {
             Err(AttachError::OwnedByOther(label.called().to_owned()))
@@ -550,9 +553,10 @@ fn refuse_taken(port: &Link, own: Option<&IfaliasTag>) -> Result<(), AttachError
     }
 }
 
-/// Fails if the namespace has no interface but a host end carries its tag: a second interface would duplicate the
-/// address. Containers are exempt, because the old interface may briefly outlive a restart.
-fn refuse_moved(links: &[Link], own: Option<&IfaliasTag>) -> Result<(), AttachError> {
+/// Called when the namespace has no interface. Fails if a host end with the tag `own` still exists: its interface was
+/// moved elsewhere, and a second one would duplicate the address. Containers are exempt, because the old interface may
+/// briefly outlive a restart.
+fn reject_moved_interface(links: &[Link], own: Option<&IfaliasTag>) -> Result<(), AttachError> {
     let own = own.filter(|own| !own.is_container());
     let is_own = |link: &&Link| {
         let label = link.label.as_ref();

@@ -30,7 +30,8 @@ pub struct AttachConfig {
     /// The addresses that the interface should have. Any others are kept. Those of IPv6 are left out if the container
     /// has turned IPv6 off.
     pub addresses: Vec<Cidr>,
-    /// Whether IPv6 is turned on for such addresses. Docker turns it off wherever it has assigned none itself.
+    /// Whether to turn IPv6 on in the container if `addresses` has IPv6 ones. Docker turns it off wherever it has
+    /// assigned none itself.
     pub enables_ipv6: bool,
     /// Whether to route multicast through this interface. The program that delays a container's entry point until the
     /// network is ready waits for this route.

@@ -165,7 +165,7 @@ pub fn delete_offline(owner: &ManagedId) -> Result<(), LinkError> {
 
     for (_, netns) in namespaces() {
         if port.peer_netns_id.is_some() && host.netns_id(netns.as_fd())? == port.peer_netns_id {
-            // The rules name the interface by its index, so they do no harm if they stay.
+            // The multicast filter matches the interface by its index, so it does no harm if it cannot be removed.
             let _ = run_in(&netns, || {
                 crate::container::sandbox_reconcile::remove_multicast_filter(owner.interface())
             });

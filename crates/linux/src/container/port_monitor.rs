@@ -17,12 +17,13 @@ use crate::netns::{NetnsLocator, namespaces};
 /// How many batches of notifications one poll reads before it treats every peer as changed.
 const BATCHES_MAX: usize = 16;
 
-/// The ports as they were last reported.
+/// Reports changes of the containers' bridge ports, by comparing them with their last reported state.
 #[derive(Debug)]
 pub struct PortMonitor {
     bridge: String,
     containers: Containers,
-    /// Absent without `CAP_NET_BROADCAST`. Every peer then counts as changed.
+    /// The netlink subscription to changes in other namespaces. It is absent without `CAP_NET_BROADCAST`, and every
+    /// veth peer then counts as changed.
     watch: Option<Watch>,
     ports: BTreeMap<u32, PortState>,
     has_bridge: bool,
@@ -34,12 +35,12 @@ struct PortState {
     link: Link,
     /// Absent while the port has no tag and its namespace cannot be found.
     port: Option<Port>,
-    /// Whether its peer may have changed since it was read.
+    /// Whether the container's end may have changed since it was read.
     is_stale: bool,
-    /// Whether its peer had more than [`MANY_ADDRESSES`] addresses when they were last read.
-    is_crowded: bool,
-    /// The process or name by which its namespace was last found.
-    holder: Option<NetnsLocator>,
+    /// Whether the container's end had more than [`MANY_ADDRESSES`] addresses when they were last read.
+    has_many_addresses: bool,
+    /// The process or name by which the container's namespace was last found.
+    netns_locator: Option<NetnsLocator>,
 }
 
 /// Which of the peers that may have changed a poll reads.
@@ -94,6 +95,7 @@ impl PortMonitor {
         Ok(events)
     }
 
+    /// Marks the ports whose container's end may have changed, according to the netlink notifications.
     fn mark_stale(&mut self, reading: Reading) {
         let changed = match &self.watch {
             Some(watch) => changed_namespaces(watch),
@@ -123,11 +125,11 @@ impl PortMonitor {
 
         let old = self.ports.remove(&index);
         let before = old.as_ref().and_then(|old| old.port.clone());
-        let was_crowded = old.as_ref().is_some_and(|old| old.is_crowded);
+        let had_many_addresses = old.as_ref().is_some_and(|old| old.has_many_addresses);
         // What was learned about one namespace says nothing about the next.
         let old = old.filter(|old| old.link.peer_netns_id == link.peer_netns_id);
-        let (known, holder) = match old {
-            Some(old) => (old.port, old.holder),
+        let (known, netns_locator) = match old {
+            Some(old) => (old.port, old.netns_locator),
             None => (None, None),
         };
         let (known_tag, known_peer) = match known {
@@ -135,7 +137,7 @@ impl PortMonitor {
             None => (None, None),
         };
 
-        let (peer, is_stale) = if was_crowded && reading == Reading::Cheap {
+        let (peer, is_stale) = if had_many_addresses && reading == Reading::Cheap {
             (known_peer, true)
         } else {
             match read_peer(netlink, &link) {
@@ -153,9 +155,9 @@ impl PortMonitor {
             tag = guess_tag(netlink, &link);
         }
 
-        let is_crowded = peer
-            .as_ref()
-            .map_or(was_crowded, |peer| peer.addresses.len() > MANY_ADDRESSES);
+        let has_many_addresses = peer.as_ref().map_or(had_many_addresses, |peer| {
+            peer.addresses.len() > MANY_ADDRESSES
+        });
         let port = tag.map(|tag| Port {
             index,
             name: link.name.clone(),
@@ -171,10 +173,10 @@ impl PortMonitor {
 
         let state = PortState {
             is_stale: is_stale || (needs_tag && port.is_none()),
-            is_crowded,
+            has_many_addresses,
             link,
             port,
-            holder,
+            netns_locator,
         };
         self.ports.insert(index, state);
         event
@@ -183,11 +185,11 @@ impl PortMonitor {
     /// Returns those of the ports whose container has not ended. The kernel can take seconds to remove the interface of
     /// one that has, and minutes if it has left TCP connections behind.
     ///
-    /// A namespace must have a process or a name under `/run/netns`. That of a runtime's endpoint only has to exist,
-    /// because a daemon in a container sees neither.
+    /// A namespace must have a process or a name under `/run/netns`. The namespace of a container runtime's endpoint
+    /// only has to exist, because a daemon in a container sees neither the host's processes nor those names.
     pub fn living(&mut self, mut ports: BTreeSet<u32>) -> Result<BTreeSet<u32>, LinkError> {
         let mut netlink = Netlink::open()?;
-        let mut holders = None;
+        let mut locators_by_nsid = None;
         for (index, state) in &mut self.ports {
             let Some(port) = &state.port else {
                 continue;
@@ -196,18 +198,19 @@ impl PortMonitor {
                 continue;
             }
 
-            let known = state.holder.take().filter(NetnsLocator::is_valid);
+            let known = state.netns_locator.take().filter(NetnsLocator::is_valid);
             let attached_by = || self.containers.locator_of(*index);
-            state.holder = known.or_else(|| attached_by().filter(NetnsLocator::is_valid));
+            state.netns_locator = known.or_else(|| attached_by().filter(NetnsLocator::is_valid));
             let is_alive = match &port.peer {
                 None => false,
-                Some(_) if state.holder.is_some() => true,
+                Some(_) if state.netns_locator.is_some() => true,
                 // The kernel answers this by searching all namespaces, so it comes second.
                 Some(peer) if port.tag.is_managed() => netlink.has_netns(peer.netns_id)?,
                 Some(peer) => {
-                    let all = holders.get_or_insert_with(|| find_holders(&mut netlink));
-                    state.holder = all.get(&peer.netns_id).cloned();
-                    state.holder.is_some()
+                    let all =
+                        locators_by_nsid.get_or_insert_with(|| find_netns_locators(&mut netlink));
+                    state.netns_locator = all.get(&peer.netns_id).cloned();
+                    state.netns_locator.is_some()
                 }
             };
             if !is_alive {
@@ -220,7 +223,7 @@ impl PortMonitor {
 
 impl PortState {
     fn is_due(&self, reading: Reading) -> bool {
-        self.is_stale && (reading == Reading::Exact || !self.is_crowded)
+        self.is_stale && (reading == Reading::Exact || !self.has_many_addresses)
     }
 }
 
@@ -253,7 +256,7 @@ fn read_peer(netlink: &mut Netlink, port: &Link) -> Result<Option<VethPeer>, Lin
 }
 
 /// Returns a process or a name for each namespace that has one, by its id. Opens the namespaces without entering them.
-fn find_holders(netlink: &mut Netlink) -> BTreeMap<i32, NetnsLocator> {
+fn find_netns_locators(netlink: &mut Netlink) -> BTreeMap<i32, NetnsLocator> {
     let all = namespaces().into_iter();
     all.filter_map(|(_, netns)| Some((netlink.netns_id(netns.as_fd()).ok()??, netns.locator())))
         .collect()

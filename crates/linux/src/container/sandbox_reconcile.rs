@@ -27,6 +27,7 @@ pub(crate) const MANY_ADDRESSES: usize = 1024;
 /// The containers attached to this host. Clones share state.
 #[derive(Clone, Debug, Default)]
 pub struct Containers {
+    /// The containers, by the interface index of their veth pair's host end.
     known: Arc<Mutex<BTreeMap<u32, Container>>>,
     /// The names of the host ends that are being changed, with one entry per operation.
     changing: Arc<Mutex<Vec<String>>>,
@@ -51,7 +52,7 @@ impl Drop for ChangeGuard {
     }
 }
 
-/// One attached container. Only the thread that holds its lock may change its namespace.
+/// One attached container. Only the thread that holds the lock on `desired` may change anything in its namespace.
 #[derive(Clone, Debug)]
 pub(crate) struct Container {
     desired: Arc<Mutex<DesiredSandbox>>,
@@ -68,7 +69,7 @@ pub(crate) struct Container {
     /// The number of changes in the namespace so far.
     changes: u64,
     /// Whether the container has so many addresses that its change events are ignored, leaving only periodic scans.
-    is_crowded: bool,
+    has_many_addresses: bool,
 }
 
 /// The desired configuration of a container's interface, and how to open the container's namespace.
@@ -138,6 +139,7 @@ impl DesiredSandbox {
 }
 
 impl Container {
+    /// Invalidates the cached state of the container's namespace.
     fn note_change(&mut self) {
         self.seen = None;
         self.changes += 1;
@@ -188,9 +190,9 @@ impl Container {
             return Ok(MissingReason::Unknown);
         };
 
-        let is_kept = self.is_managed_by_weft() && !desired.addresses().is_empty();
+        let is_interface_expected = self.is_managed_by_weft() && !desired.addresses().is_empty();
         let has_netns = match self.netns_id {
-            Some(id) if is_kept => host.has_netns(id)?,
+            Some(id) if is_interface_expected => host.has_netns(id)?,
             _ => false,
         };
         if !has_netns {
@@ -258,7 +260,7 @@ impl Containers {
             netns_id: port.peer_netns_id,
             seen: None,
             changes: 0,
-            is_crowded: false,
+            has_many_addresses: false,
         });
         container.note_change();
         container.clone()
@@ -362,7 +364,7 @@ impl Containers {
     pub fn invalidate(&self, netns_id: i32) -> bool {
         let mut is_known = false;
         for container in self.lock().values_mut() {
-            if container.netns_id == Some(netns_id) && !container.is_crowded {
+            if container.netns_id == Some(netns_id) && !container.has_many_addresses {
                 container.note_change();
                 is_known = true;
             }
@@ -405,10 +407,10 @@ impl Containers {
             };
             if container.seen.is_none()
                 && let Ok(mut desired) = container.desired.try_lock()
-                && let Some((inside, is_crowded)) = observe_inside(&mut desired, port)
+                && let Some((inside, has_many_addresses)) = observe_inside(&mut desired, port)
             {
                 container.seen = Some(inside);
-                container.is_crowded = is_crowded;
+                container.has_many_addresses = has_many_addresses;
             }
         }
 
@@ -424,7 +426,7 @@ impl Containers {
             if inspected.changes == container.changes {
                 container.seen.clone_from(&inspected.seen);
             }
-            container.is_crowded = inspected.is_crowded;
+            container.has_many_addresses = inspected.has_many_addresses;
             true
         });
 
@@ -436,12 +438,12 @@ impl Containers {
     }
 
     /// Restores configuration inside the container whose host end has this interface index: the `lost` addresses that
-    /// it should still have, its routes, and its multicast filter if `is_unguarded` says that this is missing.
+    /// it should still have, its routes, and its multicast filter if `lacks_multicast_filter` is set.
     pub(crate) fn repair(
         &self,
         index: u32,
         lost: &[Cidr],
-        is_unguarded: bool,
+        lacks_multicast_filter: bool,
     ) -> Result<(), RepairError> {
         let Some(container) = self.lock().get(&index).cloned() else {
             return Ok(());
@@ -469,7 +471,7 @@ impl Containers {
                 let present = inner.addresses(&link)?;
                 inner.add_static_routes(&link, &present, &desired.config.routes)?;
             }
-            if is_unguarded {
+            if lacks_multicast_filter {
                 load_multicast_filter(&link, &desired.config.addresses, &[])?;
             }
             Ok(())
@@ -537,7 +539,7 @@ fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, 
         };
 
         let all = inner.all_addresses().ok()?;
-        let is_crowded = all.len() > MANY_ADDRESSES;
+        let has_many_addresses = all.len() > MANY_ADDRESSES;
         let own = all.into_iter().filter(|(index, _)| *index == link.index);
         let addresses = own.map(|(_, cidr)| cidr).collect();
         // The route cannot exist while the interface is down, and another of Weft's interfaces may have it.
@@ -556,12 +558,13 @@ fn observe_inside(desired: &mut DesiredSandbox, port: &Link) -> Option<(Inside, 
             lacks_route,
             is_ipv6_off: has_ipv6 && !sysctl::has_ipv6(&link.name),
         };
-        Some((inside, is_crowded))
+        Some((inside, has_many_addresses))
     };
 
-    let (inside, is_crowded) = run_in(&open_or_relocate(&mut desired.locator)?, inspect).ok()??;
+    let (inside, has_many_addresses) =
+        run_in(&open_or_relocate(&mut desired.locator)?, inspect).ok()??;
     desired.is_adopted &= inside.guard != Rules::InPlace;
-    Some((inside, is_crowded))
+    Some((inside, has_many_addresses))
 }
 
 /// Loads the nftables rules that restrict a container's interface to multicast from its own subnets: those of the
@@ -659,7 +662,7 @@ mod tests {
         let (containers, _) = one(7, 3);
         assert!(containers.invalidate(3) && !containers.invalidate(4));
         if let Some(container) = containers.lock().get_mut(&7) {
-            container.is_crowded = true;
+            container.has_many_addresses = true;
         }
         assert!(!containers.invalidate(3), "it would keep us busy");
     }

@@ -89,13 +89,16 @@ pub struct FastdpSetup<'a> {
 
 /// The in-kernel VXLAN forwarding of one host. Dropping it removes the VXLAN device, and with it the eBPF programs.
 pub struct Fastdp {
+    /// The VXLAN device.
     port: Link,
     tap: Link,
     hooks: Vec<Hook>,
+    /// The thread that manages the bridge bypass. It runs until this is dropped.
     _shortcuts: BridgeBypass,
     next_hops: Table<u64, KernelNextHop>,
     floods: Floods,
     reverse_paths: Table<u64, ReversePath>,
+    /// The BPF map of the IP addresses of this host's containers.
     attached: Table<[u8; 16], u8>,
     neighbours: Neighbours,
     short_ids: Array<MapData, u64>,
@@ -105,6 +108,7 @@ pub struct Fastdp {
     settings: Settings,
     /// Owns the programs and the remaining maps.
     programs: Ebpf,
+    /// The forwarding tables that were last written to the BPF maps.
     written: ForwardingTables,
     /// Whether the VXLAN device had a queueing discipline at the last reconciliation.
     is_shaped: bool,
@@ -232,6 +236,7 @@ impl Fastdp {
         Ok((fastdp, events, is_taken_over))
     }
 
+    /// Returns each program's name, with the interface and direction that it is attached to.
     fn attach_points(&self) -> [(&'static str, Link, TcAttachType); 4] {
         [
             ("to_daemon", self.tap.clone(), TcAttachType::Egress),
@@ -241,12 +246,12 @@ impl Fastdp {
         ]
     }
 
-    /// Attaches the programs. On interfaces for which `has_others` holds, they replace an earlier daemon's.
-    fn attach(&mut self, has_others: impl Fn(&Link) -> bool) -> Result<(), FastdpError> {
+    /// Attaches the programs. On interfaces for which `has_old_programs` holds, they replace an earlier daemon's.
+    fn attach(&mut self, has_old_programs: impl Fn(&Link) -> bool) -> Result<(), FastdpError> {
         for (name, interface, direction) in self.attach_points() {
             let hook = Hook::new(name, &interface, direction);
             with_program(&mut self.programs, name, |program| {
-                if has_others(&interface) {
+                if has_old_programs(&interface) {
                     hook.replace(program)
                 } else {
                     hook.attach(program).map(drop)
@@ -502,7 +507,7 @@ pub fn prepare_tap(tap: &str, mtu_bytes: u32, gso_max_bytes: u32) -> Result<(), 
     )
 }
 
-/// An upper bound for the length of that metadata.
+/// An upper bound for the length of the metadata that precedes each frame on the TAP.
 const LABEL_ROOM_BYTES: u32 = 64;
 
 /// Returns the inode of the calling thread's network namespace.

@@ -20,9 +20,9 @@ use crate::netlink::xfrm::{self, Direction, XfrmHandle};
 /// The nftables table that drops unencrypted VXLAN packets. Its family is `inet`, because the VXLAN port listens for
 /// IPv6 too.
 pub(crate) const GUARD_TABLE: &str = "inet weft_esp_guard";
-/// Its chains. Each has its name, the matches for the interface and for the other host's address, and the match for
-/// the plaintext that it drops. Output also checks the VXLAN header, because other datagrams may go to the same port
-/// number on another host.
+/// The chains of [`GUARD_TABLE`]. Each entry has the chain's name, the matches for the interface and for the other
+/// host's address, and the match for the plaintext that it drops. Output also checks the VXLAN header, because other
+/// datagrams may go to the same port number on another host.
 const CHAINS: [(&str, &str, &str, &str); 2] = [
     ("input", "iifname", "saddr", "meta ipsec missing"),
     (

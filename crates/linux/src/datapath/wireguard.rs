@@ -27,7 +27,8 @@ pub const MTU_BYTES: usize = 65_440;
 /// The nftables table that keeps tunnel addresses off other interfaces, and lets only VXLAN in through this one.
 pub(crate) const GUARD_TABLE: &str = "inet weft_wireguard_guard";
 const CHAINS: [&str; 3] = ["input", "forward", "output"];
-/// A route to all of this says only that such addresses are on some link (RFC 3927).
+/// The IPv4 link-local range (RFC 3927). A route to the whole range only says that such addresses are on some link, so
+/// it does not conflict with the tunnel range.
 const LINK_LOCAL: (Ipv4Addr, u8) = (Ipv4Addr::new(169, 254, 0, 0), 16);
 
 /// Why the kernel's WireGuard cannot be used.
@@ -76,7 +77,8 @@ pub struct Interface {
     link: Link,
     /// Our tunnel address, if we have one yet.
     address: Mutex<Option<Ipv4Addr>>,
-    /// Tells when the routes have to be searched for an overlap again. A router can have a million.
+    /// Notifications of new routes, which tell when to search for an overlap again. Searching every time would be too
+    /// slow: a router can have a million routes.
     routes: Watch,
 }
 

@@ -20,7 +20,7 @@ pub struct Capture {
 /// An outgoing frame that was captured.
 #[derive(Debug, Clone, Copy)]
 pub struct CapturedFrame<'a> {
-    /// The index of its interface.
+    /// The index of the interface that sent the frame.
     pub interface: u32,
     /// Its EtherType.
     pub ethertype: u16,

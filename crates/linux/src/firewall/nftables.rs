@@ -43,7 +43,7 @@ pub(super) fn foreign_tables() -> Vec<String> {
     tables
 }
 
-/// Reads tables.
+/// Reads other programs' nftables tables over netlink.
 pub(super) struct Reader {
     client: Nftables,
     bases: Vec<BaseChain>,
@@ -80,7 +80,8 @@ impl Reader {
         self.read_all(name, is_read_by_iptables).map(Some)
     }
 
-    /// Reads a table of iptables if it has rules from a daemon that lacked that program, so that those are removed.
+    /// Reads an iptables-nft table if it has rules that a Weft daemon without the `iptables` program wrote through
+    /// netlink, so that those can be removed.
     pub(super) fn read_leftovers(&mut self, name: &str) -> io::Result<Option<Table>> {
         let table = self.read_all(name, true)?;
         Ok(Some(table).filter(|table| !table.own.is_empty()))
@@ -98,7 +99,7 @@ impl Reader {
         Ok(table)
     }
 
-    /// Adds the rules of the chains that a packet passes if no specific rule matches it.
+    /// Reads only the chains that a packet passes if no specific rule matches it, and adds their rules to `table`.
     fn skim(&mut self, name: &str, mut table: Table) -> io::Result<Table> {
         let mut pending = filtering_chains(&table);
         let mut seen = BTreeSet::new();
@@ -119,6 +120,7 @@ impl Reader {
         Ok(table)
     }
 
+    /// Returns a table with only its base chains, and no rules yet.
     fn without_rules(&self, name: &str, is_read_by_iptables: bool) -> Table {
         // A table of the family `bridge` exists to filter bridged traffic on purpose. In a `mangle` table,
         // iptables-restore would change the mark of Weft's rules.

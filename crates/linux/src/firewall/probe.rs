@@ -53,7 +53,8 @@ pub(super) enum Path {
     Dns(DnsPath),
 }
 
-/// Sends probes. It keeps its port, because the kernel logs every port that joins or leaves a bridge.
+/// Sends probes. It keeps its TAP on the bridge between runs, because the kernel logs every port that joins or leaves
+/// a bridge.
 #[derive(Debug, Default)]
 pub(super) struct Prober {
     port: Option<Tap>,
@@ -144,6 +145,7 @@ fn first_and_last_address(version: Version, subnet: Option<Cidr>) -> (IpAddr, Ip
     (first, last)
 }
 
+/// Sends a test packet into the bridge through the TAP, and returns whether the bridge forwarded it back.
 fn crosses(port: &Tap, transport: Transport, (from, to): (IpAddr, IpAddr)) -> io::Result<bool> {
     let ethertype: &[u8] = if from.is_ipv4() {
         &[0x08, 0x00]
@@ -156,9 +158,10 @@ fn crosses(port: &Tap, transport: Transport, (from, to): (IpAddr, IpAddr)) -> io
     arrives(port.as_fd(), head.len(), &packet)
 }
 
-/// The kernel routes a raw packet by the address that it is sent to, whatever its header says. For a multicast address
-/// it loops a copy back as input of the chosen interface, and with a TTL of 0 it transmits nothing. A raw socket gets
-/// that copy only after the input hook has accepted it, and neither TCP nor the DNS server responds.
+/// Returns whether a test packet for the DNS server passes the input firewall. The kernel routes a raw packet by the
+/// address that it is sent to, whatever its header says. For a multicast address it loops a copy back as input of the
+/// chosen interface, and with a TTL of 0 it transmits nothing. A raw socket gets that copy only after the input hook
+/// has accepted it, and neither TCP nor the DNS server responds.
 pub(super) fn reaches_server(path: &DnsPath, transport: Transport) -> io::Result<bool> {
     let socket = Socket::new(
         Domain::IPV4,

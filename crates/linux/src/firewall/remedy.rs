@@ -13,7 +13,7 @@ const SUSPECTS_MAX: usize = 4;
 /// The command that turns off firewalld's check that the host has a route to the source of IPv6 packets.
 const NO_RPFILTER: &str = "sed -i 's/^IPv6_rpfilter=.*/IPv6_rpfilter=no/' /etc/firewalld/firewalld.conf && firewall-cmd --reload";
 
-/// Returns the evidence of a health condition, unless containers are probably not affected.
+/// Describes the blocked traffic and its remedy for the health report, unless containers are probably not affected.
 pub(super) fn describe(
     Failure { path, lost }: &Failure,
     traffic: &RequiredTraffic,
@@ -101,7 +101,8 @@ fn advise(what: &str, suspects: &[(&Table, &str)], openings: &[Opening], path: &
     }
 }
 
-/// Returns the base chains that Weft has not opened, and the others that can drop such packets.
+/// Returns two lists of base chains: those that drop by default and in which Weft could not add its accept rules, and
+/// the others that can drop such packets.
 fn suspects<'a>(tables: &'a [Table], opening: &Opening) -> [Vec<(&'a Table, &'a str)>; 2] {
     let mut closed = Vec::new();
     let mut others = Vec::new();

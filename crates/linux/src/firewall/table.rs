@@ -33,14 +33,18 @@ pub(super) struct OwnRule {
 pub(super) struct Table {
     pub(super) backend: Backend,
     pub(super) chains: Chains,
+    /// Weft's rules in this table.
     pub(super) own: Vec<OwnRule>,
-    /// In nftables, the handle of each of Weft's rules, and those of the others by chain.
+    /// In nftables, the handle of each of Weft's rules.
     pub(super) own_handles: Vec<u64>,
+    /// In nftables, the handles of the other programs' rules, by chain.
     pub(super) handles: BTreeMap<String, Vec<u64>>,
-    /// Whether Weft must not change the table, and whether it has failed to.
+    /// Whether Weft must not change the table.
     pub(super) is_locked: bool,
+    /// Whether Weft's last attempt to change the table failed.
     pub(super) has_refused: bool,
-    /// Whether a rule drops broadcasts by their packet type, which a DNS probe shares.
+    /// Whether a rule drops broadcasts by their packet type. Such a rule also drops the DNS probe, whose loss then
+    /// proves nothing.
     pub(super) drops_broadcasts: bool,
     /// For iptables-nft, the fingerprint from just before the table was listed.
     pub(super) fingerprint: Option<Fingerprint>,
@@ -77,7 +81,8 @@ impl Table {
         }
     }
 
-    /// Returns the rules that are to replace Weft's, each with its opening, or `None` if those are correct or the table is locked.
+    /// Returns the rules that are to replace Weft's, each with its opening, or `None` if the existing rules are
+    /// correct or the table is locked.
     pub(super) fn replacement<'o>(
         &self,
         openings: &'o [Opening],

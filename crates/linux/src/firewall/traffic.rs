@@ -234,7 +234,7 @@ impl RequiredTraffic {
             .find(|subnet| Version::of(subnet.address()) == version)
     }
 
-    /// Returns the rules that a closed firewall needs.
+    /// Returns the accept rules that Weft needs in a firewall that drops by default.
     pub(super) fn openings(&self) -> Vec<Opening> {
         let across = [Version::V4, Version::V6].map(|version| (version, Flow::Across));
         let inbound = self

@@ -8,7 +8,7 @@ use crate::system::{program, systemd};
 
 const MODULE: &str = "br_netfilter";
 
-/// Says that the module is missing, and what to do.
+/// The error message for a missing module, with the remedy.
 pub const MISSING: &str = "the kernel module br_netfilter is not loaded (run 'modprobe br_netfilter'; RHEL 10 has it in the \
     package kernel-modules-extra)";
 
@@ -33,7 +33,7 @@ pub fn load() -> bool {
 }
 
 /// Lets the packets of a bridge bypass netfilter again, if an earlier daemon has left the tables of policy or flows. Otherwise
-/// the setting is not Weft's.
+/// Weft did not turn the setting on, and leaves it alone.
 pub fn turn_off(bridge: &str) -> Result<(), LinkError> {
     let tables = netlink::tables().unwrap_or_default();
     let needs_netfilter =

@@ -80,7 +80,8 @@ pub struct BlockedPorts {
 }
 
 impl BlockedPorts {
-    /// Returns the matches for packets from containers: from the known bridges, and from any that is not ruled out.
+    /// Returns the nftables matches for packets from containers: from the known bridges, and from any bridge that is
+    /// not exempt.
     fn sources(&self) -> impl Iterator<Item = String> {
         let known = (!self.source_interfaces.is_empty())
             .then(|| format!("iifname {}", names(&self.source_interfaces)));
@@ -341,7 +342,8 @@ impl HostRules {
     }
 
     /// Masquerades Docker's containers when they connect to a port that Weft publishes. Docker drops replies that are addressed
-    /// to them from another interface. Ingress rules have seen their own address by then.
+    /// to them from another interface. The ingress policy rules run earlier, and so still see the container's own
+    /// address.
     fn render_published_for_docker(&self, text: &mut String) {
         let Some(bridges) = self.docker_bridges_under_policy() else {
             return;
@@ -359,8 +361,8 @@ impl HostRules {
         close_chain(text);
     }
 
-    /// Keeps containers from borrowing the host's address on the bridge. With `br_netfilter`, bridged packets pass the chain
-    /// too, without an input interface.
+    /// Exempts packets that a container sends back into the bridge from masquerading, so that it cannot appear with
+    /// the host's address. With `br_netfilter`, bridged packets pass the chain too, without an input interface.
     fn render_unmasqueraded(&self, text: &mut String) {
         let bridge = &self.bridge;
         let relayed = format!("oifname \"{bridge}\" fib saddr type != local");
@@ -387,7 +389,8 @@ impl HostRules {
         }
     }
 
-    /// Addresses of one subnet share its rules: they stay until the last address is hidden.
+    /// Renders the masquerading of exposed subnets. The host's addresses in one subnet share its rules, which stay
+    /// until `hide` removes the last address.
     fn render_postrouting(&self, text: &mut String) {
         let mut subnets = BTreeMap::new();
         for exposed in &self.exposed {
@@ -677,7 +680,7 @@ fn close_chain(text: &mut String) {
 
 /// Weft's main nftables table on the host, as `FAMILY NAME`.
 pub(crate) const HOST_TABLE: &str = "inet weft";
-/// Its set of the addresses that are allocated on this host.
+/// The set in [`HOST_TABLE`] of the addresses that are allocated on this host.
 const ALLOCATED: &str = "allocated";
 const ALLOCATED_IPV6: &str = "allocated6";
 /// An empty table that exists only for a moment, to keep `nft` from reading other tables: see [`run_without_reading`].

@@ -18,12 +18,13 @@ pub struct PolicyTables {
     content: Content,
 }
 
+/// What this process knows about the content of the policy tables.
 #[derive(Debug)]
 enum Content {
     /// An earlier process loaded the tables, and nothing has changed them since this process began to watch.
     Inherited,
     Loaded(Ruleset),
-    /// They are missing, or another program has changed them.
+    /// The tables are missing, or another program has changed them.
     Unknown,
 }
 
@@ -91,12 +92,13 @@ impl PolicyTables {
         }
 
         // While a table is replaced, a packet can meet the new base chain before it has rules, and the old one after it
-        // has lost them. So a copy filters meanwhile.
+        // has lost them. So a spare copy of the table is loaded first, and filters during the replacement.
         self.run(&[whole(SPARE_TABLE), replacement, removal], None, ruleset)
     }
 
-    /// Adds elements that expire, in one transaction. It uses netlink, which is much faster than `nft`. Each comes with whether
-    /// the set may have it already, which needs a deletion and so waits for an RCU grace period.
+    /// Adds set elements that expire, in one transaction. It uses netlink, which is much faster than `nft`. Each
+    /// element's flag says whether the set may already have it. Such an element is deleted and added again to renew
+    /// its timeout, which waits for an RCU grace period.
     pub fn add_timed(&mut self, elements: &[(TimedElement, bool)]) -> io::Result<()> {
         let table = format!("inet {TABLE}");
         let mut transaction = Transaction::new(&table)?;
@@ -166,18 +168,18 @@ impl PolicyTables {
     }
 }
 
-/// An address in a set of the table `inet`.
+/// An address in a set of the `inet` policy table.
 #[derive(Debug, Clone, Copy)]
 pub struct SetAddress {
     /// The address.
     pub address: IpAddr,
-    /// The time that it has left, if it expires.
+    /// The time until the address expires, if it has a timeout.
     pub expires_in: Option<Duration>,
     /// Whether the set counts packets, and one has matched it since it was added.
     pub was_used: bool,
 }
 
-/// Returns the addresses in a set of the table `inet`. A missing set has none.
+/// Returns the addresses in a set of the `inet` policy table. A missing set has none.
 pub fn addresses_in(set: &str) -> io::Result<Vec<SetAddress>> {
     let elements = Nftables::open()?.elements(&format!("inet {TABLE}"), set)?;
     let addresses = elements.into_iter().filter_map(|element| {
@@ -192,7 +194,7 @@ pub fn addresses_in(set: &str) -> io::Result<Vec<SetAddress>> {
     Ok(addresses.collect())
 }
 
-/// Returns whether the table `inet` has a chain with rules.
+/// Returns whether this chain of the `inet` policy table has rules.
 pub fn has_chain(chain: &str) -> bool {
     netlink::rule_count(&format!("inet {TABLE}"), chain).is_ok_and(|count| count > 0)
 }

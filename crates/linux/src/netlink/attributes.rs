@@ -49,7 +49,7 @@ fn link_info(attributes: &[u8]) -> Vec<u8> {
             kinds.contains(&kind).then(|| value.to_vec())
         })
     };
-    // A kind precedes its data.
+    // `IFLA_INFO_KIND` comes before `IFLA_INFO_DATA`, and likewise for a port, so the flag is set in time.
     let mut is_bridge = false;
     rewrite(attributes, |kind, value| match kind {
         libc::IFLA_INFO_KIND | libc::IFLA_INFO_SLAVE_KIND => {

@@ -1,5 +1,5 @@
-//! The list of links on a host that has many. The kernel queues a notification before the change returns to its caller,
-//! so reading the notified links again gives the same result as a dump.
+//! Caches the list of links on a host that has many. The kernel queues a notification before the change returns to its
+//! caller, so reading the notified links again gives the same result as a dump.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
@@ -24,7 +24,8 @@ struct Cache {
     links: BTreeMap<u32, Link>,
 }
 
-/// Returns all links in the namespace of the calling thread. Use it only for the host's, which the cache keeps alive.
+/// Returns all links in the namespace of the calling thread. Use it only in the host's namespace, because the cache
+/// holds a socket that keeps the namespace alive.
 pub fn cached_links() -> Result<Vec<Link>, LinkError> {
     let mut netlink = Netlink::open()?;
     let Ok(namespace) = std::fs::metadata("/proc/thread-self/ns/net").map(|file| file.ino()) else {
@@ -67,11 +68,11 @@ impl Cache {
         };
 
         // The host end gets no notification when Docker moves the other end of a pair that has no carrier yet.
-        let unsettled = self
+        let not_yet_forwarding = self
             .links
             .values()
             .filter(|link| link.label.is_some() && link.forwarding != Some(true));
-        changed.extend(unsettled.map(|link| link.index));
+        changed.extend(not_yet_forwarding.map(|link| link.index));
 
         for index in changed {
             match netlink.link_by_index(index)? {

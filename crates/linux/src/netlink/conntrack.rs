@@ -41,8 +41,8 @@ const DESTINATION_PORT: u16 = 3;
 /// `CTA_FILTER_FLAG_CTA_IP_SRC`.
 const BY_SOURCE: u32 = 1;
 
-/// Deletes the conntrack entries of all connections from or to an address, or the one that is derived from it, in the
-/// namespace of the calling thread.
+/// Deletes the conntrack entries of all connections from or to an address, or the IPv6 address that is derived from
+/// it, in the namespace of the calling thread.
 pub fn delete_entries_of(address: Ipv4Addr, prefix: Option<Ipv6Prefix>) -> io::Result<()> {
     delete_entries(&[address].into(), prefix, &|_| true)
 }
@@ -120,7 +120,8 @@ fn parse(entry: &[u8]) -> Option<Connection> {
     })
 }
 
-/// `is_peer` gets the other end as an IPv4 address, or `None` for an IPv6 address outside the prefix.
+/// Deletes the entries that have one end in `addresses` and whose other end satisfies `is_peer`. That gets the other
+/// end as an IPv4 address, or `None` for an IPv6 address outside the prefix.
 fn delete_entries(
     addresses: &BTreeSet<Ipv4Addr>,
     prefix: Option<Ipv6Prefix>,
@@ -216,7 +217,7 @@ fn delete_listed(
 
 /// Passes the header and the attributes of each entry that passes a filter to `each`.
 fn list(header: [u8; 4], filter: &[Bytes], mut each: impl FnMut(&[u8], &[u8])) -> io::Result<()> {
-    // A request would load the module.
+    // Without entries, send no request: it would make the kernel load the conntrack module.
     if entry_count() == 0 {
         return Ok(());
     }

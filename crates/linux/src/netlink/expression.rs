@@ -56,9 +56,9 @@ pub(crate) struct SetElement {
     pub(crate) key: Vec<u8>,
     /// The verdict that the key maps to, if the element is in a verdict map.
     pub(crate) verdict: Option<Verdict>,
-    /// The time that it has left, if it has a timeout.
+    /// The time until the element expires, if it has a timeout.
     pub(crate) expires_in: Option<Duration>,
-    /// Its packets and bytes, if it has a counter.
+    /// The element's packet and byte counts, if it has a counter.
     pub(crate) counter: Option<(u64, u64)>,
 }
 

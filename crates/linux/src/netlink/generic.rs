@@ -16,7 +16,7 @@ const FAMILY_NAME: u16 = 2;
 /// Marks an attribute that consists of attributes.
 const NESTED: u16 = 0x8000;
 
-/// Part of a message, which may hold a key.
+/// Part of a netlink message. It is zeroed on drop, because it may hold a secret key.
 pub(super) type Bytes = Zeroizing<Vec<u8>>;
 
 /// Returns the number of a family. The kernel loads the family's module if necessary.

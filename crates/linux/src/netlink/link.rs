@@ -40,7 +40,7 @@ pub enum LinkProperty<'a> {
     Mtu(u32),
     /// Hardware address.
     Mac(MacAddr),
-    /// Makes it a port of the bridge with this index; `None` removes it from its bridge.
+    /// Makes the link a port of the bridge with this index; `None` removes it from its bridge.
     Master(Option<u32>),
     /// New name.
     Name(&'a str),
@@ -203,7 +203,7 @@ impl Netlink {
         )
     }
 
-    /// Clears both of those options.
+    /// Clears a bridge's `nf_call_iptables` and `nf_call_ip6tables` options.
     pub fn clear_netfilter_calls(&mut self, bridge: &Link) -> Result<(), LinkError> {
         let options = [
             InfoBridge::NfCallIpTables(false),

@@ -14,9 +14,9 @@ use super::{LinkError, Netlink};
 /// The packet whose route is looked up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RouteQuery {
-    /// Its destination.
+    /// The packet's destination address.
     pub to: Ipv4Addr,
-    /// Its source; without one, the kernel chooses it.
+    /// The packet's source address; without one, the kernel chooses it.
     pub from: Option<Ipv4Addr>,
     /// The index of the interface on which it arrives, if it is forwarded.
     pub arrives_on: Option<u32>,

@@ -208,7 +208,7 @@ impl Nftables {
         })
     }
 
-    /// Returns the kernel's id of a table, if it exists. No later table of this namespace gets the same.
+    /// Returns the kernel's id of a table, if it exists. The kernel never reuses it within a namespace.
     pub(crate) fn table_handle(&mut self, table: &str) -> io::Result<Option<u64>> {
         let (family, name) = split_name(table)?;
         let query = request(GET_TABLE, NLM_F_ACK, family, &[text(TABLE, name)]);

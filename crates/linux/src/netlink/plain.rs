@@ -66,6 +66,7 @@ impl Netlink {
     }
 }
 
+/// Returns whether a bridge or bridge port has an option set that filters frames or passes them to netfilter.
 fn filters(info: &LinkInfo) -> bool {
     use InfoBridge::{NfCallIp6Tables, NfCallIpTables, VlanFiltering};
     use InfoBridgePort::{Isolated, Learning, Locked};

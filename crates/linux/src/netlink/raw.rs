@@ -70,7 +70,7 @@ pub(super) fn send_all(
             .flat_map(|body| request(kind, 0, body).to_vec());
         socket.send(&Vec::from_iter(requests), 0)?;
 
-        // The kernel has handled them by now, and has replied only to those that failed.
+        // The kernel has handled the requests by now, and has replied only to those that failed.
         loop {
             received.clear();
             match socket.recv(&mut received, libc::MSG_DONTWAIT) {

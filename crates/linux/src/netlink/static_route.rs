@@ -92,7 +92,7 @@ impl Netlink {
 
         let name = format!("route {} on {}", route.destination, link.name);
         let message = RouteNetlinkMessage::NewRoute(message);
-        // An IPv6 route that is appended to one with the same metric would share its traffic.
+        // An IPv6 route that is appended to one with the same metric would share that route's traffic (ECMP).
         let if_exists = if route.destination.is_ipv6() {
             NLM_F_EXCL
         } else {

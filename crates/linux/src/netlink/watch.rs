@@ -34,9 +34,9 @@ pub struct Watch {
 /// kernels put that id on the namespace's own notifications.
 #[derive(Debug)]
 enum OwnId {
-    /// The namespace had none so far.
+    /// The namespace has had no nsid for itself so far. The socket and the handle serve to ask again.
     Unassigned { netlink: Netlink, namespace: File },
-    /// It lasts as long as the namespace.
+    /// The nsid, which lasts as long as the namespace.
     Assigned(i32),
 }
 
@@ -154,7 +154,7 @@ impl Watch {
     /// Subscribes to changes of IPv4 routes, for [`may_have_new_route`](Self::may_have_new_route).
     pub(crate) fn routes() -> Result<Self, LinkError> {
         let watch = Self::open(NETLINK_ROUTE, ROUTE_GROUP)?;
-        // If this fails, so did turning it on.
+        // If turning this option off fails, then `open` could not turn it on either.
         let _ = watch.socket.set_listen_all_namespaces(false);
         Ok(watch)
     }
@@ -338,7 +338,8 @@ const FLAGS_WORD: usize = 6;
 const CHANGE_WORD: usize = 7;
 /// The size of the receive buffer, in bytes.
 const BUFFER_BYTES: usize = 4 << 20;
-/// The same for the largest ruleset of network policy. The kernel uses only what it needs.
+/// The size of a receive buffer that holds the notifications of the largest network policy ruleset. The kernel uses
+/// only what it needs.
 const RULESET_BUFFER_BYTES: usize = 64 << 20;
 /// nftables batches notifications in datagrams of up to two pages.
 const DATAGRAM_BYTES_MAX: usize = 16 << 10;

@@ -42,7 +42,7 @@ pub(super) fn open(path: &Path, label: &str) -> Result<File, NetnsError> {
     }
 }
 
-/// Opens a handle whose path is in the kernel's cache. `None` is inconclusive.
+/// Opens a handle whose path is in the kernel's cache. After `None`, the caller must try the slow way.
 fn open_cached(path: &Path) -> Option<File> {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let path_fd = openat2(CWD, path, flags, Mode::empty(), ResolveFlags::CACHED).ok()?;

@@ -14,9 +14,9 @@ use crate::netlink::Link;
 /// What the kernel knows of a neighbour.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ArpEntry {
-    /// It has this MAC address.
+    /// The neighbour has this MAC address.
     Resolved(MacAddr),
-    /// It was asked for, and has not answered.
+    /// The kernel has sent an ARP request, and has had no reply.
     Unresolved,
 }
 

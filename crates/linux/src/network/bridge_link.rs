@@ -24,7 +24,7 @@ pub fn attach(bridge: &str, other: &str) -> Result<(), BridgeError> {
         .find(|link| link.name == other && link.kind == LinkKind::Bridge && other != bridge);
     let other = found.ok_or_else(|| BridgeError::NotAttachable(other.to_owned()))?;
 
-    // A second pair would be a loop, so the existing one counts even if the bridge was renamed.
+    // A second veth pair would form a bridging loop, so reuse the existing one even if the bridge was renamed.
     let mut ports = links.iter().filter(|link| link.master == Some(other.index));
     let suffix = match ports.find_map(|port| port.name.strip_prefix(FAR_PREFIX)) {
         Some(suffix) => suffix.to_owned(),

@@ -2,7 +2,7 @@
 //!
 //! Forwarding applies to all interfaces, so a host that forwards only for its containers needs a rule that drops the rest. The
 //! kernel takes any number but 0 for "on". Weft writes 2, and keeps that rule while the sysctl has this value. Whoever else wants
-//! a router writes 1, and so ends the rule.
+//! a router writes 1, and Weft then removes the rule.
 
 use std::{fs, io};
 
@@ -33,7 +33,7 @@ impl Family {
     /// Both versions.
     pub const ALL: [Self; 2] = [Self::Ipv4, Self::Ipv6];
 
-    /// Returns the name of its sysctl.
+    /// Returns the name of this IP version's forwarding sysctl.
     pub const fn sysctl(self) -> &'static str {
         match self {
             Self::Ipv4 => "net.ipv4.ip_forward",
@@ -41,7 +41,7 @@ impl Family {
         }
     }
 
-    /// Returns for whom the host forwards it.
+    /// Returns for whom the host forwards packets of this IP version.
     pub fn scope(self) -> Scope {
         match number(&self.key()) {
             None | Some(0) => Scope::Nobody,
@@ -50,7 +50,8 @@ impl Family {
         }
     }
 
-    /// Sets its sysctl, unless that has the value already. For [`Scope::Containers`], the caller must have loaded the rule.
+    /// Sets the forwarding sysctl, unless it has the value already. For [`Scope::Containers`], the caller must have
+    /// loaded the nftables rule that drops all other forwarded traffic.
     pub fn set_scope(self, scope: Scope) -> io::Result<()> {
         let before = self.scope();
         if before == scope {
@@ -63,7 +64,7 @@ impl Family {
         fs::write(path, (scope as u8).to_string())
     }
 
-    /// Returns the path of its sysctl below `/proc/sys/net`.
+    /// Returns the path of the forwarding sysctl below `/proc/sys/net`.
     fn key(self) -> String {
         self.sysctl().trim_start_matches("net.").replace('.', "/")
     }

@@ -208,9 +208,9 @@ pub struct SendBatch {
     packets: Vec<Packet>,
     addresses: Vec<Option<SockAddr>>,
     controls: Vec<CmsgBuffer>,
-    /// One for each datagram.
+    /// One `iovec` for each datagram.
     parts: Vec<iovec>,
-    /// One for each packet.
+    /// One header for each packet, which may be a GSO packet of several datagrams.
     headers: Vec<mmsghdr>,
     /// The number of further sends that do not use GSO, after the kernel rejected it.
     pause: u32,

@@ -20,7 +20,7 @@ const BACKLOG: i32 = 1024;
 #[derive(Debug)]
 pub struct Reservation {
     socket: OwnedFd,
-    /// Its protocol.
+    /// The protocol of the reserved port.
     pub protocol: Protocol,
     /// The address and the port that it is bound to.
     pub address: SocketAddr,

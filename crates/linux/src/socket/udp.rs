@@ -5,9 +5,9 @@
 //! coalesce, for paths that drop long packets.
 //!
 //! All sockets of a [`UdpSocketGroup`] are bound to the same address with `SO_REUSEPORT`. A classic BPF program steers
-//! what is received to the sockets of the receiving threads, by its sender and its lane. GRO
-//! runs before that program, and follows the setting of a socket that the kernel picks by a hash of both addresses, so
-//! every socket enables it.
+//! what is received to the sockets of the receiving threads, by its sender and its lane (the receive queue that its
+//! TTL selects). GRO runs before that program, and follows the setting of a socket that the kernel picks by a hash of
+//! both addresses, so every socket enables it.
 
 mod distributor;
 mod gro_version;
@@ -44,7 +44,7 @@ const IPV6_DONTFRAG: c_int = 62;
 /// The fragment size for IPv6, in bytes. IPv6 routers do not fragment, so it is the MTU that every path has.
 const IPV6_FRAGMENT_BYTES: c_int = 1280;
 /// The hop limits that are cycled through to defeat GRO on IPv6. GRO coalesces up to 64 packets with equal headers.
-/// They are below those of lanes, so they do not spread a flow over threads.
+/// These values are below the TTLs that select lanes, so they do not spread a flow over threads.
 const HOP_LIMITS: std::ops::Range<u8> = 64..128;
 
 /// The fields of the IP header that a sender chooses for its datagrams.
@@ -114,12 +114,15 @@ impl Fragmentation {
 pub struct UdpSocketGroup {
     /// One socket for each receiving thread. The first sets "don't fragment", and can send too.
     df: Vec<Socket>,
-    /// The bulk sockets of each of those threads, if there are any.
+    /// The sockets for bulk flows, if there are any: the same number for each receiving thread.
     lanes: Vec<Socket>,
     /// Sends in place of the first socket of `df`; see [`unwatched`].
     unwatched: Option<Socket>,
+    /// The sender for [`Fragmentation::Allowed`].
     non_df: Socket,
+    /// The sender for [`Fragmentation::DontFragmentIgnorePmtu`].
     probing: Socket,
+    /// The sender for [`Fragmentation::DontFragmentNoGro`].
     unmerged: Socket,
     /// The number of IPv6 sends on `unmerged`, which selects the next hop limit.
     unmerged_sent: AtomicU8,

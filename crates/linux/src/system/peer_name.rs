@@ -106,7 +106,7 @@ impl PeerNameSources {
         })
     }
 
-    /// Returns whether a stored name was used on this machine. It was unless a fingerprint differs, and even then if
+    /// Returns whether a stored name was used on this machine. That is so if no fingerprint differs, or if
     /// the bridge has that name: a reinstallation changes the identity but may keep the bridge.
     fn is_ours(&self, stored: StoredName) -> bool {
         let machine = stored.machine.zip(self.identity.fingerprint());

@@ -16,7 +16,7 @@ pub fn route_domain(link: &str, domain: &str, server: SocketAddr) -> io::Result<
         _ => server.to_string(),
     };
     // The domain comes first, because a link with a server and no routing domain gets all queries.
-    // A link inherits the host's demand for TLS and signatures, which Weft's server does not offer.
+    // A link inherits the host's requirement of DNS over TLS and DNSSEC, which Weft's server does not offer.
     let domain = format!("~{domain}");
     let settings = [
         ("domain", domain.as_str()),

@@ -12,9 +12,12 @@ use crate::system::sysctl;
 
 /// Both ends of a veth pair, each with a netlink socket in its own namespace, for code that runs inside the container.
 pub(super) struct Ends<'a> {
+    /// The netlink socket in the container's namespace.
     pub(super) inner: &'a mut Netlink,
+    /// The container's end of the pair.
     pub(super) link: &'a Link,
     pub(super) host: &'a mut Netlink,
+    /// The host's end of the pair, which is a bridge port.
     pub(super) port: &'a Link,
     pub(super) bridge_is_up: bool,
 }
@@ -84,6 +87,8 @@ impl Ends<'_> {
         Err(error.into())
     }
 
+    /// Adds the `wanted` addresses, brings the interface up, sends gratuitous ARP and adds the routes. `before` lists
+    /// the addresses that it already had; new ones are appended to `added`, for a rollback.
     fn bring_up(
         &mut self,
         config: &AttachConfig,

@@ -66,7 +66,7 @@ impl BridgeBypass {
 }
 
 struct BypassWorker {
-    /// The VXLAN device.
+    /// The interface index of the VXLAN device.
     port: u32,
     program: OwnedFd,
     samples: RingBuf<MapData>,
@@ -77,8 +77,11 @@ struct BypassWorker {
     logged_reason: Option<String>,
 }
 
+/// A container port whose frames bypass the bridge.
 struct BypassedPort {
+    /// The BPF link that keeps the bypass program attached to the port.
     _link: OwnedFd,
+    /// When the port was last sampled as busy.
     busy_at: Duration,
 }
 

@@ -31,7 +31,7 @@ pub(super) enum BypassBlocker {
     Unread(#[from] io::Error),
 }
 
-/// A snapshot of a bridge that only forwards.
+/// A snapshot of a bridge that passed the check: nothing filters, translates, shapes or captures its frames.
 pub(super) struct BypassCheck {
     /// The bridge's MAC address.
     pub(super) bridge: MacAddr,
@@ -102,13 +102,14 @@ fn has_programs_of_others(link: &Link) -> Option<bool> {
     )
 }
 
+/// Fails if any firewall table may apply to bridged frames.
 fn check_firewall() -> Result<(), BypassBlocker> {
     let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
     let blocked_by = |what: &str| Err(BypassBlocker::Firewall(what.to_owned()));
     // With `br_netfilter`, bridged packets traverse the rules for routed ones.
-    let is_called =
+    let is_bridge_nf_call_on =
         |ip: &&str| read(format!("/proc/sys/net/bridge/bridge-nf-call-{ip}tables")).trim() == "1";
-    let meets_ip_rules = ["ip", "ip6"].iter().any(is_called);
+    let meets_ip_rules = ["ip", "ip6"].iter().any(is_bridge_nf_call_on);
 
     for table in netlink::tables()? {
         // This table drops only flooded frames, which never bypass the bridge.

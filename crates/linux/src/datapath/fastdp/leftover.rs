@@ -112,7 +112,8 @@ fn parents(maps: &[u32]) -> Option<BTreeMap<PeerName, PeerName>> {
     )
 }
 
-/// Returns the next hop to each peer, which is its parent unless there are several shortest paths.
+/// Returns the next hop to each peer, as a substitute for its reverse-path parent. The two are equal unless there are
+/// several shortest paths.
 fn next_hops(tables: &ForwardingTables) -> BTreeMap<PeerName, PeerName> {
     let next_hop = |(peer, hop): (&PeerName, &KernelNextHop)| {
         Some((*peer, *tables.neighbours.get(&hop.vxlan_address()?)?))

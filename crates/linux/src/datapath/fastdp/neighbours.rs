@@ -23,7 +23,7 @@ const COUNTERS: [&str; 10] = [
     "dropped_no_route",
 ];
 
-/// An address, as a tunnel key has it.
+/// An IP address in the format of `bpf_tunnel_key`.
 type Address = [u32; 4];
 /// `struct neighbour`: the peer, the counters, [`HEARD`], and a timestamp that only the programs use.
 type Entry = [u64; HEARD + 2];

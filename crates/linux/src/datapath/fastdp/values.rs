@@ -24,13 +24,16 @@ const BY_VXLAN: u16 = 2;
 #[repr(C)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct KernelNextHop {
+    /// How frames are forwarded: [`UNREACHABLE`], [`BY_DAEMON`] or [`BY_VXLAN`].
     by: u16,
     pub(super) short_id: u16,
     /// The flags of the tunnel key.
     how: u16,
     /// The path's MTU, or 0 if every frame of the bridge fits. Earlier releases have a zero here.
     pub(super) mtu_bytes: u16,
+    /// The destination address of the VXLAN packets.
     address: [u32; 4],
+    /// The source address of the VXLAN packets, or zero to let the route choose.
     local: [u32; 4],
 }
 
@@ -164,10 +167,14 @@ pub(super) type ReversePath = [u64; 3];
 #[repr(C)]
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Settings {
+    /// This host's peer name.
     pub(super) us: u64,
+    /// The interface index of the VXLAN device.
     pub(super) port: u32,
+    /// The interface index of the TAP.
     pub(super) tap: u32,
     pub(super) short_id: u16,
+    /// Whether proxy ARP is on.
     pub(super) answers: u8,
     pub(super) copies_dscp: u8,
     /// The UDP port of the VXLAN device.

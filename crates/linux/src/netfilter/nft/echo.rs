@@ -6,11 +6,13 @@
 use super::{NftError, begin_replacement, load, removing};
 use crate::netlink::{rule_count, tables};
 
-/// The table. It is not part of the host's, because Weft works on kernels that cannot filter bridges.
+/// The table of the filter. It is separate from Weft's main table, because Weft works on kernels that cannot filter
+/// bridges.
 pub(crate) const ECHO_TABLE: &str = "bridge weft_echo";
 
-/// nftables cannot compare two fields, so the rule enters its own port twice in a set, and then looks both ports up.
-/// The entries are names and expire at once, so that a saved ruleset neither keeps changing nor fails to load at boot.
+/// nftables cannot compare two fields, so the rule adds the pair (input port, input port) to a set, and then looks up
+/// (input port, output port). That matches only if the two ports are the same. The entries are names and expire at
+/// once, so that a saved ruleset neither keeps changing nor fails to load at boot.
 const CONTENT: &str = "\
 \tset ports { typeof iifname . oifname; flags dynamic, timeout; timeout 50ms; size 65535; }
 \tchain forward {

@@ -30,7 +30,8 @@ pub(crate) fn render_multicast_filter(
             "type filter hook input priority 0; policy accept;",
         );
         close_chain(&mut text);
-        // Deleting the table, as for the host's, would make the kernel wait until no packet is in any chain.
+        // Flush the chain. Deleting and recreating the table, as is done on the host, would make the kernel wait until
+        // no packet is in any chain.
         text += &format!("}}\nflush chain {table} input\n");
 
         let mut add = |rule: &str| text += &format!("add rule {table} input {rule}\n");
@@ -96,7 +97,8 @@ fn families(has_ipv6: bool) -> impl Iterator<Item = &'static str> {
     [IPV4].into_iter().chain(has_ipv6.then_some(IPV6))
 }
 
-/// Table names are identifiers; an interface name may hold any byte, so others are written in hex.
+/// Returns the name of an interface's filter table, as `FAMILY NAME`. An interface name may hold any byte, so those
+/// that are not letters or digits are written in hex.
 fn guard_table(family: &str, interface: &str) -> String {
     let mut name = format!("{family} weft_");
     for byte in interface.bytes() {

@@ -19,7 +19,8 @@ const SENDER: u32 = 0;
 const TTL: u32 = 1;
 const THREAD: u32 = 2;
 
-/// How the TTL of a datagram names its lane.
+/// How the TTL of a datagram selects its *lane*, which is one of the receiving sockets. Each thread has one socket for
+/// sparse (low-rate) flows and several for bulk flows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LaneScheme {
     /// A datagram with a lower TTL has no lane, and takes the sparse socket of its sender's thread.

@@ -1,4 +1,5 @@
-//! Tells by the kernel's version whether GRO keeps lanes apart.
+//! Tells by the kernel's version whether GRO keeps datagrams with different TTLs apart. Lanes (receive queues that the
+//! TTL selects) depend on that.
 //!
 //! Before commit 5babae777c61, GRO merged UDP datagrams with different TTLs. The batch then took the lane of its first datagram,
 //! which reordered flows. No local test shows that, because it needs a network card.
@@ -28,7 +29,8 @@ pub fn gro_keeps_lanes_apart() -> bool {
     has_fix(&texts.join(" "))
 }
 
-/// `description` begins with the kernel's release.
+/// Returns whether a kernel has the GRO fix. `description` begins with the kernel's release, and may name further
+/// versions.
 fn has_fix(description: &str) -> bool {
     let words = description.split(|letter: char| !letter.is_ascii_digit() && letter != '.');
     let versions = Vec::from_iter(words.filter_map(parse_version));

@@ -28,7 +28,7 @@ impl UdpSocketGroup {
         let df = (0..threads).map(|_| reader.pop_fd());
         let df: Vec<_> = df.collect::<Option<_>>()?;
         Some(Self {
-            // It receives nothing, so each process opens its own.
+            // This socket only sends and has no queued datagrams, so each process opens its own.
             unwatched: unwatched(&df[0], local),
             df,
             lanes: Vec::new(),

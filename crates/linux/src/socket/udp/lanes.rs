@@ -1,4 +1,5 @@
-//! The sockets of a port's bulk lanes (docs/internals/queueing.md).
+//! The sockets of a port's bulk lanes: the receive queues that keep high-rate flows from delaying sparse ones
+//! (docs/internals/queueing.md).
 //!
 //! The distributor returns a socket's index in the kernel's array of the group. A new socket is appended there, and a
 //! closed one is replaced by the last. Every process therefore keeps this order, in which the lanes never move:
@@ -20,7 +21,8 @@ use crate::socket::fd_message::{FdMessage, FdMessageReader};
 
 /// The number of sockets between the sparse and the bulk ones.
 const SENDERS: usize = 4;
-/// A process that may open fewer files needs them for its connections.
+/// The lowest limit of open files at which bulk sockets are opened. Below it, the descriptors are needed for
+/// connections.
 const DESCRIPTORS_MIN: u64 = 1024;
 
 impl UdpSocketGroup {
