@@ -37,14 +37,15 @@ pub(crate) use attempt::{CloseReason, DialAttempt, ExpectedPeer};
 pub use direct::DirectPeer;
 pub(crate) use target::DialTarget;
 
-/// A connection that ended later than this after its attempt was due counts as good.
-const GOOD_AFTER: Duration = Duration::from_secs(60);
+/// If a connection ends later than this after its attempt was due, the backoff is reset and it is redialled at once.
+const BACKOFF_RESET_AFTER: Duration = Duration::from_secs(60);
 /// A connection that lasted longer than this gets fast retries: its peer probably died and is restarting.
-const WORTH_AFTER: Duration = Duration::from_secs(1);
-/// How long the accepting end of a connection that lost its passphrase leaves the next dial to the other end.
+const FAST_RETRY_MIN_UPTIME: Duration = Duration::from_secs(1);
+/// After a connection is closed because its passphrase was removed, the end that had accepted it waits this long
+/// before it dials, so that the other end dials first.
 const REDIAL_GRACE: Duration = Duration::from_secs(2);
-/// How long such a peer is redialled about every `FAST_RETRY_INTERVAL`. Weave Net backs off after every failure, even
-/// if its peer is back in a second.
+/// How long the fast retries last, which come about every `FAST_RETRY_INTERVAL`. Weave Net backs off after every
+/// failure, even if its peer is back in a second.
 const FAST_RETRY_FOR: Duration = Duration::from_secs(30);
 /// How often a host with our peer name is redialled, to learn whether it is still there. Weave Net never redials it.
 const COLLISION_INTERVAL: Duration = Duration::from_secs(60);
@@ -78,6 +79,7 @@ pub(crate) struct DialScheduler {
     targets: BTreeMap<SocketAddr, DialTarget>,
     /// The remote address and start time of each connection.
     connections: BTreeMap<LinkId, (SocketAddr, Instant)>,
+    /// The number of links that have ended, not counting unused links and those to ourselves.
     terminations: u64,
     /// Which addresses may be dialled in a large network. By default all may.
     pub(crate) restriction: DialRestriction,
@@ -158,7 +160,7 @@ impl DialScheduler {
     pub(crate) fn has_lasted(&self, link: LinkId, now: Instant) -> bool {
         self.connections
             .get(&link)
-            .is_some_and(|(_, since)| now > *since + WORTH_AFTER)
+            .is_some_and(|(_, since)| now > *since + FAST_RETRY_MIN_UPTIME)
     }
 
     /// Records that a link has closed, during or after its handshake, and schedules the retry.
@@ -172,9 +174,9 @@ impl DialScheduler {
         rng: &mut impl Rng,
     ) {
         let since = self.connections.remove(&link).map(|(_, since)| since);
-        let is_young = since.is_none_or(|since| now <= since + WORTH_AFTER);
+        let is_young = since.is_none_or(|since| now <= since + FAST_RETRY_MIN_UPTIME);
         let reason = if is_young && matches!(reason, CloseReason::Stale(_)) {
-            // The other end rejected us just as we wrote.
+            // A write that fails this early does not show a stale link: the other end rejected us just as we wrote.
             CloseReason::Ordinary
         } else {
             reason
@@ -211,9 +213,12 @@ impl DialScheduler {
             return;
         };
         let lasted = |least| target.due.is_some_and(|due| now > due + least);
-        let was_good = lasted(GOOD_AFTER);
-        let was_worth = lasted(WORTH_AFTER);
-        if target.state == State::Connected && was_worth && reason != CloseReason::ConnLimit {
+        let resets_backoff = lasted(BACKOFF_RESET_AFTER);
+        let earns_fast_retries = lasted(FAST_RETRY_MIN_UPTIME);
+        if target.state == State::Connected
+            && earns_fast_retries
+            && reason != CloseReason::ConnLimit
+        {
             target.fast_retry_until = Some(now + FAST_RETRY_FOR);
             target.interval = INTERVAL_MIN;
         }
@@ -229,7 +234,7 @@ impl DialScheduler {
                 // The topology entries that gave us this address may be removed with the link.
                 self.dial_once_at(remote, ExpectedPeer::KnownOr(name), now);
             }
-            CloseReason::Ordinary if was_good => target.retry_now(now),
+            CloseReason::Ordinary if resets_backoff => target.retry_now(now),
             CloseReason::Ordinary | CloseReason::ConnLimit => target.retry_later(now, rng),
         }
     }

@@ -9,7 +9,7 @@ use wire::handshake::HandshakeError;
 
 /// The number of rejected hosts that are remembered. Anybody can cause a rejection.
 const REJECTED_MAX: usize = 16;
-/// How long they are remembered: longer than a peer waits between two attempts.
+/// How long a rejected host is remembered: longer than a peer waits between two attempts.
 const MEMORY: Duration = Duration::from_secs(600);
 /// How long a host has to come back with its secondary passphrase before its rejection counts.
 const GRACE: Duration = Duration::from_secs(2);
@@ -79,7 +79,7 @@ pub(crate) struct Rejections(BTreeMap<IpAddr, (FailureCause, Range<Instant>)>);
 impl Rejections {
     /// Records a failed inbound handshake, if its error text shows a [`FailureCause`] other than `InsideOverlay`.
     pub(crate) fn record(&mut self, remote: SocketAddr, error: &str, now: Instant) {
-        // Introductions lead to such paths by themselves, and the operator has nothing to fix.
+        // NAT traversal can try an address that is routed through the overlay. The operator has nothing to fix then.
         if let Some(cause) =
             FailureCause::from_error(error).filter(|cause| *cause != FailureCause::InsideOverlay)
         {

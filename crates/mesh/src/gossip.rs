@@ -39,7 +39,7 @@ pub(crate) struct Channels {
 /// A channel that a local component owns.
 #[derive(Debug, Default)]
 struct Owned {
-    /// Who gets the state once its owner has provided it. Not empty while the owner is being asked.
+    /// The links that wait for the channel's complete state. Not empty while the owner is being asked for it.
     wanted: BTreeSet<(LinkId, Topic)>,
 }
 

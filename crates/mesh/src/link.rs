@@ -44,7 +44,7 @@ pub(crate) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) const SILENCE_MAX: Duration = HEARTBEAT_INTERVAL.saturating_add(Duration::from_secs(5));
 /// How long a Weft peer has to reply over TCP after the tunnels have failed.
 pub(crate) const REPLY_TIME: Duration = Duration::from_secs(4);
-/// The same while its datagrams still arrive.
+/// The limit to which [`REPLY_TIME`] is extended while the peer's datagrams still arrive.
 const REPLY_TIME_MAX: Duration = Duration::from_secs(25);
 /// A link with more unwritten bytes than this in the I/O shell is congested, and relayed messages for it are dropped.
 pub(crate) const CONGESTED_BYTES: usize = 4 << 20;
@@ -55,7 +55,7 @@ const WEFT_CHANNELS: &str = "weft-";
 pub(crate) const DELTA_CAPABILITY: &str = "delta";
 /// The capability of a peer whose tunnels can be probed without the link.
 pub(crate) const PROBES_CAPABILITY: &str = "probes";
-/// The prefix of the word by which a dialler names the UID of the connection that the new link is to replace.
+/// The prefix of the capability string in which a dialler names the UID of the connection that the new link replaces.
 pub(crate) const REPLACES_PREFIX: &str = "replaces:";
 
 /// Returns whether a channel is only for Weft peers, and never sent to Weave Net.
@@ -175,11 +175,11 @@ pub(crate) struct ReadyLink {
     pub(crate) has_independent_tunnels: bool,
     /// Whether routes avoid the link because its tunnels lose packets.
     pub(crate) is_detoured: bool,
-    /// Whether that is because the connection is about to be replaced, and not because it loses packets.
+    /// Whether the detour is because the connection is about to be replaced, and not because it loses packets.
     pub(crate) is_draining: bool,
     /// When to check whether the link is silent on all paths, and if so dial its peer again.
     pub(crate) redial_at: Option<Instant>,
-    /// Whether the last such check has found it silent.
+    /// Whether the last check at `redial_at` found the link silent on all paths.
     pub(crate) was_silent: bool,
     /// When the peer was last dialled to replace this link, and at which address.
     pub(crate) redialled: Option<(Instant, IpAddr)>,

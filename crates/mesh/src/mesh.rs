@@ -82,9 +82,11 @@ pub struct Mesh {
     table: LinkTable,
     stale_probe: StaleLinkProbe,
     dials: Dials,
+    /// Earlier daemon runs of peers whose connection was displaced by another run with the same name.
     superseded: Superseded,
     /// Detects other hosts with our peer name.
     duplicates: DuplicateDetector,
+    /// Whether peers have accepted our peer name, and the checks of other daemons' names.
     claim: NameClaim,
     gossip: GossipState,
     rotation: RotationState,
@@ -190,11 +192,11 @@ impl Mesh {
     /// Processes bytes from a link. They need not end at a message boundary.
     pub fn handle_link_bytes(&mut self, link: LinkId, bytes: &[u8], now: Instant) {
         let progress = self.links().push(link, bytes, now);
-        self.follow_progress(link, progress, now);
+        self.handle_link_progress(link, progress, now);
         self.settle(now);
     }
 
-    fn follow_progress(&mut self, link: LinkId, progress: LinkProgress, now: Instant) {
+    fn handle_link_progress(&mut self, link: LinkId, progress: LinkProgress, now: Instant) {
         match progress {
             LinkProgress::Pending => {}
             LinkProgress::Messages => self.receive_all(link, now),
@@ -643,9 +645,9 @@ impl Mesh {
                 .receive_broadcast(id, channel, source, payload, now)?,
             Ok(Message::Unknown(tag)) => {
                 let text = format!("ignoring unknown protocol tag: {tag}");
-                self.table.log_oddity(id, &text);
+                self.table.log_unexpected_message(id, &text);
             }
-            Err(MessageError::Blank) => self.table.log_oddity(id, "ignoring blank msg"),
+            Err(MessageError::Blank) => self.table.log_unexpected_message(id, "ignoring blank msg"),
             Err(MessageError::Envelope(error)) => return Err(error.into()),
         }
         Ok(())
@@ -654,7 +656,7 @@ impl Mesh {
     /// Runs after every input: starts dials, reports changed short ids, and sends queued gossip.
     fn settle(&mut self, now: Instant) {
         while let Some((link, progress)) = self.links().conclude_check(now) {
-            self.follow_progress(link, progress, now);
+            self.handle_link_progress(link, progress, now);
         }
 
         let has_reached_peer = || {

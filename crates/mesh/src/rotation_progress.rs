@@ -10,7 +10,8 @@ use std::time::{Duration, Instant};
 use wire::PeerName;
 use wire::passphrase::Report;
 
-/// How long no report must have changed before they count. A comparison can wait a second for its rate limit.
+/// How long the reports must stay unchanged before they count as settled. A comparison of passphrases can wait a
+/// second for its rate limit.
 const SETTLING: Duration = Duration::from_secs(2);
 
 /// The passphrase reports that this peer has collected.

@@ -96,9 +96,9 @@ fn parents(edges: &AdjacencyLists, us: usize) -> Vec<Option<usize>> {
 #[derive(Clone, Copy, Default)]
 struct Paths {
     any: u64,
-    /// Those with such a path that begins with us.
+    /// The neighbours with a shortest path whose first hop is this peer.
     through_us: u64,
-    /// Those with one that begins with a peer whose name is below ours.
+    /// The neighbours with a shortest path whose first hop has a lower name than ours.
     through_lower: u64,
 }
 

@@ -20,7 +20,7 @@ const STAGGER: Duration = Duration::from_secs(2);
 /// The bounds of the interval between attempts, which doubles. The first outlasts the dials of an attempt.
 const INTERVAL_MIN: Duration = Duration::from_secs(5);
 const INTERVAL_MAX: Duration = Duration::from_mins(6);
-/// The shortest interval at which one peer's offers are followed.
+/// The shortest interval between two offers of one peer that are answered.
 const OFFER_INTERVAL_MIN: Duration = Duration::from_secs(2);
 /// The burst size of the rate limit on dials to addresses from introductions. `DIAL_INTERVAL` is its refill interval.
 pub(crate) const DIALS_BURST: u32 = 64;
@@ -37,6 +37,7 @@ pub(crate) struct NatTraversals {
     by_peer: BTreeMap<PeerName, NatTraversal>,
     /// A lower bound of the time at which the next search is due.
     due: Option<Instant>,
+    /// The rate limit on dials to candidate addresses, for all peers together.
     budget: TokenBucket,
 }
 
@@ -46,7 +47,7 @@ pub(crate) struct NatTraversal {
     due: Instant,
     /// The attempts so far, whichever peer began them.
     pub(crate) attempts: u32,
-    followed_at: Option<Instant>,
+    offer_accepted_at: Option<Instant>,
     /// The local TCP port for hole punching that we sent in our last offer, until the peer replies.
     pub(crate) offered_port: Option<u16>,
     /// The remote addresses of the last two simultaneous opens, each with the peer's UDP port behind it. There are two at
@@ -54,6 +55,7 @@ pub(crate) struct NatTraversal {
     punched: [Option<(SocketAddr, u16)>; 2],
     /// The addresses that were dialled, and whether somebody else answered there.
     tried: BTreeMap<IpAddr, bool>,
+    /// When `tried` is cleared.
     forget_at: Instant,
     /// Why the peer's frames are still relayed, for the status.
     pub(crate) reason: RelayReason,
@@ -135,13 +137,13 @@ impl NatTraversals {
         let search = self.by_peer.get_mut(&peer);
         let is_rested = |search: &&mut NatTraversal| {
             search
-                .followed_at
+                .offer_accepted_at
                 .is_none_or(|at| now >= at + OFFER_INTERVAL_MIN)
         };
         let Some(search) = search.filter(is_rested) else {
             return false;
         };
-        search.followed_at = Some(now);
+        search.offer_accepted_at = Some(now);
         search.count_attempt(stagger(us, peer), now);
         self.reschedule();
         true
@@ -199,7 +201,7 @@ impl NatTraversal {
         Self {
             due,
             attempts: 0,
-            followed_at: None,
+            offer_accepted_at: None,
             offered_port: None,
             punched: [None; 2],
             tried: BTreeMap::new(),

@@ -25,16 +25,17 @@ pub(crate) const UNLISTED_MAX: usize = 1024;
 /// How long after the last frame a direct link is no longer wanted.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(10);
 /// How long discovery pauses when the table has grown large, so that the members can mark their entries.
-const MARKING: Duration = Duration::from_secs(5);
+const MARKING_TIME: Duration = Duration::from_secs(5);
 /// How long the mesh stays sparse with few members. A restart or a partition must not start thousands of handshakes.
-const SHRINKING: Duration = Duration::from_mins(5);
-/// How long a wanted peer has to connect, and a connected one to become established, before others are tried too.
+const SHRINK_DELAY: Duration = Duration::from_mins(5);
+/// How long a wanted peer has to connect before substitutes are tried too.
 const CONNECTING: Duration = Duration::from_secs(5);
+/// How long a connected peer has to get a working tunnel before substitutes are tried too.
 const ESTABLISHING: Duration = Duration::from_secs(15);
 /// How long the end with the higher name waits before it dials too.
 const STAGGER: Duration = Duration::from_millis(300);
 /// How long a peer that has asked for a link is dialled.
-const INVITATION: Duration = Duration::from_secs(10);
+const LINK_REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The rate limit of new peers to dial for our traffic, and separately at their request.
 const BURST: u32 = 32;
 const DIAL_INTERVAL: Duration = Duration::from_millis(50);
@@ -44,13 +45,15 @@ const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
 /// How the peers of the table are linked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Mode {
-    /// There are few, so each links to every other.
+    /// The network has few peers, so each links to every other.
     Small,
-    /// There are many, and it is not known until then how many are members. So many have marked their entries.
+    /// The network has many peers, and we wait until the deadline to learn how many are backbone members. The count
+    /// is that of the members seen so far.
     Undecided(Instant, Option<usize>),
-    /// There are many, but few members, so the mesh is full too.
+    /// The network has many peers but few backbone members, or our settings rule out a sparse mesh. The mesh is full.
     Mixed,
-    /// There are many members, or few until then.
+    /// The mesh is sparse. The deadline is set while there are too few members, and is when the mesh becomes full
+    /// again.
     Sparse(Option<Instant>),
 }
 
@@ -71,7 +74,9 @@ pub(crate) struct SparseState {
     pub(crate) to_dial: Vec<PeerName>,
     /// The state for reconnecting the network after a partition.
     pub(crate) repair: PartitionRepair,
+    /// The rate limit on new peers to dial for our own traffic.
     own_budget: TokenBucket,
+    /// The rate limit on new peers to dial at their request.
     invitation_budget: TokenBucket,
     reviewed_at: Instant,
     due: Option<Instant>,
@@ -167,19 +172,20 @@ impl SparseState {
         self.due = None;
         self.traffic
             .retain(|peer, at| now < *at + IDLE_TIMEOUT && peers.get(*peer).is_some());
-        self.invitations.retain(|_, at| now < *at + INVITATION);
+        self.invitations
+            .retain(|_, at| now < *at + LINK_REQUEST_TIMEOUT);
 
         let paused_until = self.growth.follow(peers.len(), now);
         self.mode = match self.mode {
             _ if members.is_none() => Mode::Mixed,
             _ if members > Some(FULL_MESH_MAX) => Mode::Sparse(None),
             Mode::Sparse(until) if until.is_none_or(|until| now < until) => {
-                Mode::Sparse(until.or(Some(now + SHRINKING)))
+                Mode::Sparse(until.or(Some(now + SHRINK_DELAY)))
             }
             _ if peers.len() <= FULL_MESH_MAX => Mode::Small,
-            Mode::Small => Mode::Undecided(now + MARKING, members),
+            Mode::Small => Mode::Undecided(now + MARKING_TIME, members),
             Mode::Undecided(_, marked) if members > marked || paused_until.is_some() => {
-                Mode::Undecided(now + MARKING, members)
+                Mode::Undecided(now + MARKING_TIME, members)
             }
             Mode::Undecided(until, _) if now < until => self.mode,
             Mode::Undecided(..) | Mode::Mixed | Mode::Sparse(_) => Mode::Mixed,
@@ -253,7 +259,11 @@ impl SparseState {
 
         let idle = self.traffic.values().map(|at| *at + IDLE_TIMEOUT);
         if let Some(expiry) = idle
-            .chain(self.invitations.values().map(|at| *at + INVITATION))
+            .chain(
+                self.invitations
+                    .values()
+                    .map(|at| *at + LINK_REQUEST_TIMEOUT),
+            )
             .min()
         {
             self.review_by(expiry);

@@ -31,11 +31,11 @@ impl DialScheduler {
 
         let mut valid: BTreeSet<SocketAddr> = self.former.keys().copied().collect();
         for addresses in self.direct.values() {
-            let has_come = |address: &SocketAddr| {
+            let is_connected_at = |address: &SocketAddr| {
                 address.port() == 0 && inbound_ips.contains(&address.ip())
                     || connected.contains(&self.complete(*address))
             };
-            if addresses.iter().any(has_come) {
+            if addresses.iter().any(is_connected_at) {
                 continue;
             }
             let is_urgent = |address: &SocketAddr| {
@@ -71,7 +71,8 @@ impl DialScheduler {
         let ours = &peers.own().adjacencies;
         let is_wanted =
             move |remote: &PeerName| *remote != peers.own_name() && !ours.contains_key(remote);
-        // In a large mesh few are wanted, and everybody lists everybody.
+        // In a large full mesh every peer lists every other, and we lack a connection to only a few. So each entry is
+        // searched by whichever list is shorter: its connections, or the peers that we lack.
         let wanted: Vec<PeerName> = peers.names().filter(is_wanted).collect();
         peers
             .iter()

@@ -16,15 +16,16 @@ use crate::peers::PeerTable;
 /// refuse at once would keep the daemon busy.
 pub(super) const SCAN_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long an attempt at one address of a peer has to be answered, and then to become a connection, before another
-/// address of it is tried as well.
+/// The delay before another address of the same peer is dialled too. It starts with the attempt, and starts again
+/// when the TCP connection is accepted.
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(500);
 
 /// How many attempts may be active before addresses from gossip have to wait. Each costs both ends a key exchange, and a
 /// host that begins all at once completes none in time.
 const ACTIVE_MAX: usize = 8;
-/// For how long an attempt counts as active, without an answer and from the answer on.
+/// How long an attempt counts towards [`ACTIVE_MAX`] while its TCP connection has not been accepted.
 const UNANSWERED_TIME: Duration = Duration::from_secs(1);
+/// How long an attempt counts towards [`ACTIVE_MAX`] after its TCP connection was accepted.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 /// The interval between the attempts of a host that is short of CPU time.
 const BUSY_INTERVAL: Duration = Duration::from_secs(1);
@@ -110,12 +111,13 @@ impl DialScheduler {
     /// progress.
     pub(crate) fn blocked_due_times(&self) -> impl Iterator<Item = Instant> {
         let under_way = self.attempts();
-        let is_full = under_way >= room_of_discovered(self.attempts_max);
+        let is_full = under_way >= discovered_attempts_max(self.attempts_max);
         let all = self.targets.values().filter(move |_| is_full);
         let crowd = all.filter(move |target| under_way >= room(self.attempts_max, target));
         crowd.filter_map(DialTarget::wanted_at)
     }
 
+    /// Returns the number of attempts in progress.
     fn attempts(&self) -> usize {
         self.targets
             .values()
@@ -198,6 +200,7 @@ impl Pace {
 struct AddressStagger {
     /// Each address with the place of its peer in `since`.
     peers: BTreeMap<SocketAddr, usize>,
+    /// For each peer, when its latest attempt in progress started.
     since: Vec<Option<Instant>>,
 }
 
@@ -219,7 +222,7 @@ impl AddressStagger {
 }
 
 /// Returns the limit on concurrent attempts for addresses learned from gossip.
-const fn room_of_discovered(attempts_max: usize) -> usize {
+const fn discovered_attempts_max(attempts_max: usize) -> usize {
     attempts_max - attempts_max / 8
 }
 
@@ -229,7 +232,7 @@ const fn room(attempts_max: usize, target: &DialTarget) -> usize {
     let attempts_max = if target.is_direct {
         attempts_max
     } else {
-        room_of_discovered(attempts_max)
+        discovered_attempts_max(attempts_max)
     };
     let urgent_max = if attempts_max / 4 < URGENT_MAX {
         attempts_max / 4

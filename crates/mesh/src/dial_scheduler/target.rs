@@ -19,19 +19,21 @@ const FAST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub(crate) struct DialTarget {
     pub(super) state: State,
+    /// The error of the last attempt or connection.
     pub(super) error: Option<Arc<str>>,
     /// When the current or next attempt is due; `None` means never.
     pub(super) due: Option<Instant>,
+    /// The mean backoff before the next retry.
     pub(super) interval: Duration,
     /// Until when retries are fast.
     pub(super) fast_retry_until: Option<Instant>,
-    /// When it was tried last.
+    /// When the address was last dialled, or last accepted a TCP connection.
     pub(super) tried_at: Option<Instant>,
     /// Whether the current attempt has got as far as the handshake.
     pub(super) is_answered: bool,
-    /// Whether the operator has just named it, and is waiting.
+    /// Whether the operator has just named this address, and is waiting for the connection.
     pub(super) is_urgent: bool,
-    /// Whether the operator gave it.
+    /// Whether the operator named this address.
     pub(super) is_direct: bool,
 }
 
@@ -76,7 +78,7 @@ impl DialTarget {
         }
     }
 
-    /// Returns when it wants to be tried.
+    /// Returns when the next attempt is due, if the target is waiting for one.
     pub(super) fn wanted_at(&self) -> Option<Instant> {
         self.due.filter(|_| self.state == State::Waiting)
     }

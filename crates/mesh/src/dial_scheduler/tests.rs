@@ -402,7 +402,7 @@ fn the_peer_of_a_stale_link_is_dialled_once_and_at_once_and_nobody_else_is_welco
     let goes_stale = |bench: &mut Bench| {
         let (link, from) = (LinkId::inbound(0), "10.0.0.2:40000");
         bench.maker.connection_created(link, at(from), bench.now);
-        bench.now += WORTH_AFTER + SCAN_INTERVAL;
+        bench.now += FAST_RETRY_MIN_UPTIME + SCAN_INTERVAL;
         bench.end(link, from, CloseReason::Stale(peer));
     };
     // The second time that address has just failed, and is not due.

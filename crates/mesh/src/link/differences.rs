@@ -1,7 +1,8 @@
 //! Delta-encodes IPAM ring messages against the previous one on the same link ([`wire::diff`]).
 //!
-//! An end that cannot use a difference asks for a reset. A large ring that arrives in the ordinary form shows that the
-//! other end was replaced by release 0.1.0 in a handover, so that end gets no differences until it sends one or asks.
+//! An end that cannot apply a diff asks for a reset. If a large ring arrives whole instead of as a diff, the other
+//! daemon was replaced by release 0.1.0 in a handover. We then send it no diffs until it sends one or asks for a
+//! reset.
 //!
 //! The *ring* is IPAM's table of which peer owns which address range. A *reset* asks the sender to forget its previous
 //! message, so that its next diff is against an empty base.
@@ -14,7 +15,8 @@ use wire::diff::{self, MESSAGE_BYTES_MAX};
 const RING: &str = "IPallocation";
 /// Smaller messages travel as they are. They include the requests that carry no ring, which would spoil the base.
 const MESSAGE_BYTES_MIN: usize = 1024;
-/// By how much the differences of one link may expand in each period. Beyond that the sender has to send messages whole.
+/// How many bytes the received diffs of one link may expand by in each [`PERIOD`]. Beyond that the sender has to send
+/// whole messages.
 const EXPANSION_MAX: usize = 32 << 20;
 const PERIOD: Duration = Duration::from_secs(5);
 
@@ -23,9 +25,12 @@ const PERIOD: Duration = Duration::from_secs(5);
 pub(crate) struct RingDiffState {
     sent: Vec<u8>,
     received: Vec<u8>,
+    /// Whether we send whole messages, because the other end may not understand diffs.
     is_suspended: bool,
     period_end: Option<Instant>,
+    /// How many bytes received diffs have expanded by in this period.
     expansion: usize,
+    /// Whether the other end has asked for a reset in this period.
     has_restarted: bool,
 }
 

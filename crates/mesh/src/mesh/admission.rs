@@ -28,14 +28,14 @@ use crate::link::{Admission, CONGESTED_BYTES};
 pub(super) const HELD_MAX: usize = 64;
 /// How long the holder has to answer. A host that lost power waits this long if nothing resets its old links.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Accepted daemons whose ages differ by less are equally old. An announced age is outdated on arrival, so each would find
-/// itself older.
+/// Two accepted daemons whose ages differ by less than this count as equally old. An announced age is outdated when
+/// it arrives, so without this margin each daemon would find itself the older one.
 const TIE_MILLIS: u64 = 1000;
 /// How many peers may pass a message on.
 const HOPS_MAX: u8 = 32;
 /// Why a refused daemon ends its links.
 const OUR_NAME_IS_TAKEN: &str = "another machine has our peer name";
-/// Why a peer ends the link of such a daemon.
+/// The error with which a peer closes the link of a daemon whose name is taken.
 const ITS_NAME_IS_TAKEN: &str = "another machine already has its peer name";
 
 impl Links<'_> {
@@ -135,7 +135,7 @@ impl Links<'_> {
         }
     }
 
-    /// Admits a link, unless its daemon says that it stays outside.
+    /// Admits a link, unless its daemon announced that its name has already been refused.
     fn admit_unless_refused(&mut self, id: LinkId, now: Instant) -> LinkProgress {
         let age = Age::announced(&self.table.ready(id).features);
         if age.is_some_and(|age| age.standing == Standing::Refused) {
@@ -189,9 +189,12 @@ impl Links<'_> {
         }
 
         info!(conn = %self.table.label(id), "refusing the connection: {ITS_NAME_IS_TAKEN}");
-        // A holder that only replied has not compared the ages, so a daemon that others have accepted may be the older one.
+        // Close the link without telling the newcomer that its name is taken, if it announced no age or may be the
+        // older daemon. The latter is possible if other peers have accepted it and the holder sent no verdict, but
+        // only showed that it is alive: then nobody has compared the two ages.
         if age.is_none_or(|age| check.is_taken.is_none() && age.standing == Standing::Accepted) {
-            // A link that lasted would be dialled again every second.
+            // Close at once. A link that stays up for over a second gets fast retries, and would be redialled every
+            // second.
             self.end(id, ITS_NAME_IS_TAKEN, CloseReason::NameCollision, now);
             return Some((id, LinkProgress::Pending));
         }
@@ -244,7 +247,8 @@ impl Links<'_> {
                 && announced != Some(Standing::Accepted)
                 && self.claim.age(now).standing == Standing::Accepted
             {
-                // Each of two daemons that start together may have lost with an outdated age. The next dial has the current one.
+                // When two daemons start together, each may lose the comparison because the age in its handshake is
+                // outdated. We have been accepted since, so keep the name. The next dial announces our current age.
                 self.end(id, OUR_NAME_IS_TAKEN, CloseReason::Ordinary, now);
             } else if is_first {
                 self.yield_name(evidence_of(holder), now);
@@ -278,7 +282,8 @@ impl Links<'_> {
     ) {
         let us = self.config.name;
         let onward = (destination != us && hops_left > 0).then(|| self.identity_hop(destination));
-        // Routes that lead back are out of date: the neighbours of the destination have lost it.
+        // Do not relay the message back towards its source. Such a route is out of date: the neighbours of the
+        // destination have lost their links to it.
         let is_ahead = |next: &LinkId| *next != id && self.table.remote(*next) != Some(source);
         if let Some(next) = onward.flatten().filter(is_ahead) {
             return self.send_identity(next, (source, destination), hops_left - 1, content);

@@ -22,7 +22,8 @@ use crate::peers::{ChangedEntries, DeltaResult, EntryVersion};
 pub(super) const DELTA_CHANNEL: &str = "weft-topology";
 /// The shortest interval between two rounds of relaying deltas. Changes that arrive in between are batched.
 const SPREAD_INTERVAL: Duration = Duration::from_millis(50);
-/// The same in a sparse mesh, where all deltas are flooded, and headers take more bytes than entries.
+/// Replaces [`SPREAD_INTERVAL`] in a sparse mesh, where all deltas are flooded and headers take more bytes than
+/// entries.
 const SPARSE_SPREAD_INTERVAL: Duration = Duration::from_millis(200);
 /// How long after a change digests are compared, in case an update was lost.
 const COMPARE_DELAY: Duration = Duration::from_secs(5);
@@ -50,6 +51,7 @@ pub(super) struct DeltaQueue {
     announced: u64,
     /// The entries that were encoded at one revision of the table. What goes to several neighbours is encoded once.
     encoded: BTreeMap<PeerName, (EntryVersion, Vec<u8>)>,
+    /// The revision of the peer table for which `encoded` is valid.
     encoded_at: u64,
 }
 
@@ -148,7 +150,7 @@ impl Gossip<'_> {
                 if let Some(scope) = complete {
                     self.send_checks(id, scope);
                 }
-                self.follow_deltas(id, applied, now);
+                self.handle_delta_result(id, applied, now);
             }
             TopologyMessage::Entries(entries) => {
                 let spread = &mut self.state.deltas;
@@ -167,12 +169,13 @@ impl Gossip<'_> {
 
                 let applied = self.topology.peers.apply_deltas(source, entries, now);
                 self.topology.collect_soon(now);
-                self.follow_deltas(id, applied, now);
+                self.handle_delta_result(id, applied, now);
             }
         }
         Ok(())
     }
 
+    /// Sends the next step of a digest comparison: hashes of smaller buckets, or the entry versions in a bucket.
     fn narrow(&mut self, id: LinkId, next: Next) {
         let news = match next {
             Next::Send(step) => TopologyMessage::Narrowing(step),
@@ -184,7 +187,8 @@ impl Gossip<'_> {
         self.send_delta_message(id, &news);
     }
 
-    fn follow_deltas(&mut self, id: LinkId, applied: DeltaResult, now: Instant) {
+    /// Requests the entries that we lack from the neighbour, and relays those that it updated.
+    fn handle_delta_result(&mut self, id: LinkId, applied: DeltaResult, now: Instant) {
         if !applied.wanted.is_empty() {
             let have = TopologyMessage::Have {
                 complete: None,
@@ -221,7 +225,7 @@ impl Gossip<'_> {
             .map(|(changes, _)| changes.len())
             .sum();
         if self.state.deltas.next.is_none_or(|next| next <= now) || waiting > WAITING_MAX {
-            self.spread_round(now);
+            self.relay_waiting_deltas(now);
         }
     }
 
@@ -230,7 +234,7 @@ impl Gossip<'_> {
         if self.state.deltas.next.is_some_and(|next| next <= now)
             && !self.state.deltas.fresh.is_empty()
         {
-            self.spread_round(now);
+            self.relay_waiting_deltas(now);
         }
         if self.state.deltas.compare.is_some_and(|at| at <= now) {
             self.state.deltas.compare = None;
@@ -255,10 +259,10 @@ impl Gossip<'_> {
         self.send_delta_message(id, &TopologyMessage::Digest(digest));
     }
 
-    /// Sends checksums to a neighbour that listed its versions because our digest of these same entries differed from
-    /// its own. It may hold a twin: an entry with the same version and other content. Other differences do not rule
-    /// that out, and may last as long as the twin does: a forged entry keeps nonexistent peers alive there, which we
-    /// drop each time we have fetched them.
+    /// Sends entry checksums to a neighbour that replied to our digest with its version list, if our table has not
+    /// changed since. The neighbour may hold a twin: an entry with the same version as ours and other content. We
+    /// send them even if the versions differ too, because a twin can cause lasting differences. A forged entry keeps
+    /// nonexistent peers in the neighbour's table, and we drop those each time we have fetched them.
     fn send_checks(&mut self, id: LinkId, scope: Scope) {
         if self.state.deltas.offered.remove(&id) == Some(self.topology.peers.revision()) {
             self.send_delta_message(
@@ -277,7 +281,7 @@ impl Gossip<'_> {
         self.send_delta_message(id, &TopologyMessage::Digest(digest));
     }
 
-    fn spread_round(&mut self, now: Instant) {
+    fn relay_waiting_deltas(&mut self, now: Instant) {
         let interval = if self.topology.is_sparse {
             SPARSE_SPREAD_INTERVAL
         } else {
@@ -288,7 +292,8 @@ impl Gossip<'_> {
         let echoes = std::mem::take(&mut self.state.deltas.echoes);
         let mut fresh = std::mem::take(&mut self.state.deltas.fresh);
 
-        // A newcomer's entry can overtake the link to it, so it waits until it is reachable or forgotten.
+        // A new peer's entry can arrive before the entry that lists a link to it. Such an entry is not relayed until
+        // the peer is reachable, and is dropped if the peer is garbage collected first.
         let mut early = ChangedEntries::new();
         for (changes, _) in &mut fresh {
             early.append(&mut self.topology.take_unreachable(changes));
@@ -306,14 +311,14 @@ impl Gossip<'_> {
             let mut others = self.links.listed();
             others.any(|(other, _)| !self.hears_from(other, *name))
         };
-        let is_hearsay = |name: &PeerName, source: &Option<PeerName>| {
+        let is_second_hand = |name: &PeerName, source: &Option<PeerName>| {
             *source != Some(*name) && self.links.connection_to(*name).is_some()
         };
         let fresh: Vec<_> = fresh
             .into_iter()
             .filter(|(changes, source)| {
                 let mut names = changes.keys();
-                let helps = |name| needs_help(name) || is_hearsay(name, source);
+                let helps = |name| needs_help(name) || is_second_hand(name, source);
                 has_weave_peers || names.any(helps)
             })
             .collect();

@@ -21,7 +21,7 @@ use crate::{DirectPeer, MeshOutput};
 const DIAL_DEADLINE: Duration = Duration::from_secs(40);
 /// After this time a dial is cancelled if another target waits for its slot. A dead address never answers. A live one
 /// mostly answers within a round trip, and is retried if not.
-const GIVES_WAY_AFTER: Duration = Duration::from_secs(2);
+const YIELD_SLOT_AFTER: Duration = Duration::from_secs(2);
 
 /// The dial scheduler, and the dials in progress.
 pub(super) struct Dials {
@@ -29,9 +29,11 @@ pub(super) struct Dials {
     /// Handshakes that ended because the other end has another passphrase, whoever dialled.
     pub(super) wrong_passphrases: u64,
     pub(super) rejections: Rejections,
+    /// The NAT traversal attempts to peers that are reached only through relays.
     pub(super) searches: NatTraversals,
+    /// Whether the mesh is sparse, and which peers we then want links to.
     pub(super) sparse: SparseState,
-    /// The newcomers that were turned away at the connection limit, the latest first.
+    /// The peers that were refused at the connection limit and have no other link into the network, the latest first.
     pub(super) visitors: VecDeque<PeerName>,
     /// Number of the next link we dial.
     next: u64,
@@ -46,6 +48,7 @@ pub(super) struct Dials {
 /// A TCP connection the shell was asked for.
 struct Dial {
     attempt: DialAttempt,
+    /// Whether the handshake is to use the secondary passphrase.
     with_secondary: bool,
     since: Instant,
 }
@@ -80,7 +83,7 @@ impl Dials {
     pub(super) fn deadline(&self) -> Option<Instant> {
         let oldest = self.unanswered().map(|(since, _)| since).min()?;
         let crowded_at = self.scheduler.blocked_due_times().min();
-        let gives_way = crowded_at.map(|at| at.max(oldest + GIVES_WAY_AFTER));
+        let gives_way = crowded_at.map(|at| at.max(oldest + YIELD_SLOT_AFTER));
         [Some(oldest + DIAL_DEADLINE), gives_way]
             .into_iter()
             .flatten()
@@ -221,10 +224,11 @@ impl Dials {
             .count();
 
         let mut oldest: Vec<(Instant, LinkId)> = self.unanswered().collect();
-        // A host that accepted may be alive but busy.
+        // Cancel links that wait for a header last: their host accepted the TCP connection, so it may be alive but
+        // busy.
         oldest.sort_by_key(|(since, link)| (self.awaiting_header.contains_key(link), *since));
         let mut gives_way = |since: Instant| {
-            let gives_way = blocked_count > 0 && since + GIVES_WAY_AFTER <= now;
+            let gives_way = blocked_count > 0 && since + YIELD_SLOT_AFTER <= now;
             blocked_count -= usize::from(gives_way);
             gives_way
         };
@@ -246,7 +250,7 @@ impl Dials {
         outputs: &mut Outputs,
     ) {
         let named = self.scheduler.addresses_of(peers);
-        let is_old = |dial: &Dial| dial.since + GIVES_WAY_AFTER <= now;
+        let is_old = |dial: &Dial| dial.since + YIELD_SLOT_AFTER <= now;
         let pending = self.pending.iter();
         let old = pending.filter(|(_, dial)| named.contains(&dial.attempt.address) && is_old(dial));
         let old = old.map(|(id, _)| *id).collect();

@@ -27,8 +27,9 @@ pub(super) enum Survivor {
     Neither,
 }
 
-/// Incarnations of peers that gave way to another one of the same name. One that comes back was not
-/// restarted: two live peers share the name, and neither may displace the other for ever.
+/// The incarnations (daemon runs) whose connection was displaced by another incarnation with the same peer name. If
+/// one of them connects again, there was no restart: two live daemons share the name. It is then not treated as a
+/// restarted peer, or the two would displace each other for ever.
 #[derive(Debug, Default)]
 pub(super) struct Superseded {
     latest_first: VecDeque<(PeerName, u64)>,

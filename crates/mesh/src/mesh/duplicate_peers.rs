@@ -21,11 +21,12 @@ use crate::peers::NewerOwnEntry;
 const GROWTHS: u32 = 3;
 /// Increases within this time count as one, because copies of an entry arrive over several paths.
 const GROWTH_GAP: Duration = Duration::from_millis(500);
-/// Growths further apart do not belong together.
+/// The time within which [`GROWTHS`] version increases must occur to count together.
 const GROWTH_WINDOW: Duration = Duration::from_secs(300);
 /// A duplicate is forgotten after this time without evidence. One with a known address is dialled more often than that.
 const GONE_AFTER: Duration = Duration::from_secs(150);
-/// The same while we have no connection, by which we could hear of it: attempts are rare by then.
+/// Replaces [`GONE_AFTER`] while we have no connection through which we could hear of the duplicate. The dial backoff
+/// is long by then.
 const GONE_AFTER_ALONE: Duration = Duration::from_secs(900);
 /// How long dialling continues as usual after a duplicate is found, so that it learns of us too.
 const NOTICE_PERIOD: Duration = Duration::from_secs(60);
@@ -41,10 +42,11 @@ pub(super) struct DuplicateDetector {
 struct Found {
     duplicate_peer: DuplicatePeer,
     since: Instant,
-    /// When we last had a sign.
+    /// When we last saw evidence of the duplicate.
     seen_at: Instant,
 }
 
+/// Another incarnation whose entry with our name has overtaken ours, and how often it has.
 #[derive(Debug)]
 struct Suspect {
     entry: NewerOwnEntry,
@@ -110,7 +112,7 @@ impl DuplicateDetector {
             known.growths += 1;
             known.grown_at = now;
             if known.growths >= GROWTHS {
-                // Every further one counts.
+                // The duplicate is proven. Restart the window, so that each further increase counts as evidence too.
                 known.since = now;
             }
         }

@@ -24,8 +24,9 @@ use wire::message::{FRAME_BYTES_MAX, FRAME_PREFIX_BYTES};
 
 /// Bytes the shell reads from a link at once, at most.
 const READ_BYTES_MAX: usize = 256 << 10;
-/// The most bytes of incomplete messages on all links together. A link with no more than its share is never ended for that.
+/// The most bytes of incomplete messages on all links together.
 const ALL_UNREAD_BYTES_MAX: usize = 128 << 20;
+/// A link with at most this many bytes of an incomplete message is never closed for [`ALL_UNREAD_BYTES_MAX`].
 const UNREAD_SHARE_BYTES: usize = 512 << 10;
 
 impl Links<'_> {

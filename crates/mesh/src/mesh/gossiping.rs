@@ -139,8 +139,8 @@ impl Gossip<'_> {
         self.relay_unicast(channel, hop.unwrap_or(destination), &message.encode())
     }
 
-    /// Returns the relay that frames for a neighbour take, because its own link is dead or lossy. Only queries take this
-    /// way, and only at their source, so that no message can loop.
+    /// For a query to a neighbour, returns the next hop that data frames take, which is a relay if the direct link is
+    /// dead or lossy. Only queries are routed this way, and only at their source, so that no message can loop.
     fn relay_for_query(&self, channel: &str, destination: PeerName) -> Option<PeerName> {
         self.links
             .connection_to(destination)
@@ -181,7 +181,7 @@ impl Gossip<'_> {
         }
     }
 
-    /// Sends the whole topology to a newcomer that cannot stay.
+    /// Sends the whole topology to a peer that is refused at the connection limit, so that it can dial others.
     pub(super) fn send_full_topology(&mut self, id: LinkId) {
         self.send_item(id, Topic::Neighbour(TOPOLOGY.into()), OutboxItem::State);
     }

@@ -16,7 +16,7 @@ use wire::reach::{Interest, LinkPreference};
 use wire::{DuplicateEvidence, DuplicatePeer, LinkId, topology};
 
 use super::Mesh;
-use super::links::opening::announced_words;
+use super::links::opening::announced_capabilities;
 use super::topology::Topology;
 use crate::dial_scheduler::ExpectedPeer;
 use crate::link::differences::RingDiffState;
@@ -32,7 +32,7 @@ use crate::{Connection, MeshConfig};
 /// Capabilities that a link can lose without the peer knowing. They are recorded apart from the others, so that a
 /// successor without them, such as release 0.1.0, still takes the link over.
 const OPTIONAL: [&str; 4] = ["quiet", wire::reach::CAPABILITY, "tcp-tunnel", "ecn"];
-/// Those of them that a link in a sparse mesh can lose too.
+/// Capabilities that are recorded like [`OPTIONAL`], but on every link, including those of a sparse mesh.
 const ALWAYS_OPTIONAL: [&str; 2] = [wire::names::RUNS_CAPABILITY, PROBES_CAPABILITY];
 
 impl Mesh {
@@ -207,7 +207,7 @@ impl Mesh {
     fn resume_extensions(&mut self, ready: &mut ReadyLink, from: &mut Reader<'_>, now: Instant) {
         let optional = from.take::<Vec<String>>().unwrap_or_default();
         if let Some(weft) = &mut Arc::make_mut(&mut ready.features).weft {
-            let ours = announced_words(&self.config);
+            let ours = announced_capabilities(&self.config);
             weft.capabilities
                 .extend(optional.into_iter().filter(|word| ours.contains(word)));
         }
@@ -319,12 +319,12 @@ impl Mesh {
     }
 }
 
-/// Returns what the other end announced, less what we do not: a successor that can do more must not use it on this
-/// link. Overlays are in our order, by which messages number them.
+/// Returns the other end's features without those that we do not announce. A successor process with more features
+/// must not use them on this link. Overlays are in our order, by which messages number them.
 fn in_common(theirs: &Features, ours: &MeshConfig) -> Features {
     // The part of a capability after a colon is each end's own value, and is not compared.
     let stem = |word: &String| word.split(':').next().map(str::to_owned);
-    let known: Vec<_> = announced_words(ours).iter().map(stem).collect();
+    let known: Vec<_> = announced_capabilities(ours).iter().map(stem).collect();
 
     let mut common = theirs.clone();
     if let Some(weft) = &mut common.weft {

@@ -32,8 +32,8 @@ const PUNCH_PORTS: Range<u16> = 20_000..30_000;
 const HOPS_MAX: u8 = 16;
 
 impl Links<'_> {
-    /// Keeps a search for each wanted peer to which we have no established connection.
-    pub(super) fn follow_unconnected(&mut self, now: Instant) {
+    /// Updates the peers to attempt NAT traversal to: the wanted peers without an established connection.
+    pub(super) fn update_nat_traversal_peers(&mut self, now: Instant) {
         let peers = &self.topology.peers;
         let us = self.config.name;
         if self.topology.is_sparse {
@@ -54,7 +54,8 @@ impl Links<'_> {
 
     /// Asks for the introductions that are due.
     pub(super) fn search(&mut self, now: Instant) {
-        // A simultaneous open whose tunnels have stopped working has probably lost its mappings, and only a new one helps.
+        // A peer that we have a connection to needs no introduction, with one exception. If the link was made by hole
+        // punching and its tunnels have failed, the NAT mappings are probably gone, and only a new hole punch helps.
         let table = &*self.table;
         let is_paused = !self.topology.is_sparse && self.is_restricted();
         let must_wait = |peer| {
@@ -119,21 +120,22 @@ impl Links<'_> {
             }
             Ok(Message::Offer(peer, offer)) => self.introduce_to(peer, (id, sender), offer),
             Ok(Message::Introduction(peer, offer, observed)) => {
-                self.follow_introduction(id, peer, &offer, observed, now);
+                self.handle_introduction(id, peer, &offer, observed, now);
             }
             Ok(Message::Decline(peer)) => {
-                if let Some(link) = self.able_link_to(peer) {
+                if let Some(link) = self.reach_capable_link_to(peer) {
                     self.send_reach(link, &Message::Declined(sender));
                 }
             }
             Ok(Message::Declined(peer)) => self.note_reason(peer, RelayReason::PeerDeclines),
-            Ok(Message::Full(limit)) => self.note_full(id, limit),
+            Ok(Message::Full(limit)) => self.note_remote_limit_reached(id, limit),
             Err(error) => debug!(%sender, %error, "ignoring an introduction message"),
         }
     }
 
+    /// Sends our candidate addresses to a peer through a common neighbour, or returns why that is not possible.
     fn send_offer(&mut self, peer: PeerName) -> Result<(), RelayReason> {
-        self.check_willing()?;
+        self.check_may_traverse_nat()?;
         let attempts = self
             .dials
             .searches
@@ -150,7 +152,7 @@ impl Links<'_> {
         Ok(())
     }
 
-    fn check_willing(&self) -> Result<(), RelayReason> {
+    fn check_may_traverse_nat(&self) -> Result<(), RelayReason> {
         if !self.config.discovery {
             return Err(RelayReason::NoDiscovery);
         }
@@ -172,7 +174,7 @@ impl Links<'_> {
             };
             let ends = [theirs, own];
             let is_inside = ends.iter().any(|address| is_private(address.ip()));
-            self.able_link_to(name)
+            self.reach_capable_link_to(name)
                 .map(|id| (is_inside && attempts % 2 == 1, id))
         };
 
@@ -226,7 +228,7 @@ impl Links<'_> {
         if !self.config.discovery || relayed.from == relayed.to {
             return None;
         }
-        if let Some(onward) = self.able_link_to(relayed.to) {
+        if let Some(onward) = self.reach_capable_link_to(relayed.to) {
             let (theirs, udp_port) = relayed.seen_at;
             let yours = self.table.get(onward)?.remote.ip();
             let observed = Observed {
@@ -241,12 +243,13 @@ impl Links<'_> {
         } else {
             relayed.hops_left = relayed.hops_left.min(HOPS_MAX).checked_sub(1)?;
             let hop = self.topology.member_hop(relayed.to)?;
-            self.send_reach(self.able_link_to(hop)?, &Message::Relayed(relayed));
+            self.send_reach(self.reach_capable_link_to(hop)?, &Message::Relayed(relayed));
         }
         Some(())
     }
 
-    fn follow_introduction(
+    /// Handles a peer's candidate addresses: replies with ours unless this is the reply, then punches and dials.
+    fn handle_introduction(
         &mut self,
         introducer: LinkId,
         peer: PeerName,
@@ -267,7 +270,7 @@ impl Links<'_> {
             );
         }
 
-        if self.check_willing().is_err() || self.dials.searches.addresses.is_empty() {
+        if self.check_may_traverse_nat().is_err() || self.dials.searches.addresses.is_empty() {
             return self.send_reach(introducer, &Message::Decline(peer));
         }
         let is_known = peer != self.config.name && self.topology.peers.get(peer).is_some();
@@ -316,7 +319,8 @@ impl Links<'_> {
             udp_port,
         } = observed;
 
-        // Without NAT, whatever blocks the router port is a firewall that somebody wants.
+        // Punch only if there is NAT. Otherwise the router port is blocked by a deliberate firewall rule, which we
+        // respect.
         let has_nat =
             !offer.addresses.contains(&theirs) || !self.dials.searches.addresses.contains(&yours);
         // Behind the same NAT, the LAN addresses are tried first.
@@ -345,7 +349,8 @@ impl Links<'_> {
 
     /// Dials the peer's own addresses, but not the one at which it is seen: discovery dials that.
     fn dial_addresses(&mut self, peer: PeerName, offer: &Offer, observed: Observed, now: Instant) {
-        // Behind another NAT they are probably those of strangers at our site, so the simultaneous open is tried first.
+        // If the peer is behind a different NAT, its own addresses probably belong to unrelated hosts at our site. So
+        // the first attempt only punches, and these addresses are dialled on a retry.
         let is_elsewhere =
             !offer.addresses.contains(&observed.theirs) && observed.theirs != observed.yours;
         for &ip in offer
@@ -391,8 +396,8 @@ impl Links<'_> {
         }
     }
 
-    /// Returns our connection to a peer, if that peer understands the channel.
-    pub(super) fn able_link_to(&self, peer: PeerName) -> Option<LinkId> {
+    /// Returns our connection to a peer, if that peer understands the `weft-reach` channel.
+    pub(super) fn reach_capable_link_to(&self, peer: PeerName) -> Option<LinkId> {
         let link = self.table.connection_to(peer);
         link.filter(|id| self.table.ready(*id).has_capability(CAPABILITY))
     }

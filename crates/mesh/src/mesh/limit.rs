@@ -1,8 +1,8 @@
 //! Enforces the connection limit, and decides what happens to a Weft peer that dials a full host.
 //!
-//! A peer that is in the network already is told why it is turned away. A newcomer also gets the topology, and a moment
-//! to dial others. If it comes back and is still outside, all others are full too, and a redundant connection makes
-//! room.
+//! A peer that is already in the network is told why it is refused. A *newcomer*, which has no other link into the
+//! network, also gets the topology and a moment to dial other peers. If it dials us again and is still a newcomer,
+//! all other peers are at their limit too, so we close a redundant connection to make room.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -64,7 +64,7 @@ impl Links<'_> {
 
         self.dials.visitors.retain(|visitor| *visitor != name);
         info!(conn = %self.table.label(victim), "closing a redundant connection to make room for a new peer");
-        self.say_full(victim);
+        self.send_limit_reached(victim);
         let error = format!("{FULL_HERE} ({})", self.config.conn_limit);
         self.end(victim, &error, CloseReason::ConnLimit, now);
         true
@@ -89,20 +89,20 @@ impl Links<'_> {
         }
     }
 
-    pub(super) fn say_full(&mut self, id: LinkId) {
+    pub(super) fn send_limit_reached(&mut self, id: LinkId) {
         let limit = u32::try_from(self.config.conn_limit).unwrap_or(u32::MAX);
         self.send_reach(id, &Message::Full(limit));
     }
 
     /// Records that the other end is about to close a link because of its connection limit.
-    pub(super) fn note_full(&mut self, id: LinkId, limit: u32) {
+    pub(super) fn note_remote_limit_reached(&mut self, id: LinkId, limit: u32) {
         if let Some(ready) = self.table.get_mut(id).and_then(|link| link.ready_mut()) {
             ready.remote_conn_limit = Some(limit);
         }
     }
 
-    /// Returns a connection to a Weft peer that other neighbours lead to as well, and of those the one that most of them are
-    /// connected to. Peers that the operator named are kept.
+    /// Returns the best connection to close: one to a Weft peer that is also reachable through our other neighbours,
+    /// preferring the peer that most of them are connected to. Peers that the operator named are kept.
     fn most_redundant(&self) -> Option<LinkId> {
         let peers = &self.topology.peers;
         let named = self.dials.scheduler.direct_addresses();
@@ -149,7 +149,7 @@ impl Links<'_> {
             let ip = self.table.get(id)?.remote.ip();
             let is_named = named.iter().any(|address| address.ip() == ip);
             let link = self
-                .able_link_to(name)
+                .reach_capable_link_to(name)
                 .filter(|_| !is_named && !is_in_use)?;
             Some((detours(name), link))
         });

@@ -56,6 +56,6 @@ pub(super) enum LinkProgress {
     },
     /// The link is rejected, and stays briefly to be told who has its name.
     Rejected,
-    /// It is refused at the connection limit, and stays a moment to be told of the other peers.
+    /// The link is refused at the connection limit, and stays open briefly so that it can be sent the topology.
     RejectedAtLimit,
 }

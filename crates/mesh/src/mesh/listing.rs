@@ -1,4 +1,5 @@
-//! The review of links: whom to dial, which links our entry lists, and which end (docs/internals/mesh.md).
+//! The *review* of links decides which peers to dial, which links are *listed* (advertised in our topology entry),
+//! and which are closed (docs/internals/mesh.md).
 //!
 //! ```text
 //!            an end needs it in the backbone                 no end has traffic for it
@@ -33,7 +34,7 @@ pub(super) const UNUSED: &str = "neither host needs it any more";
 impl Links<'_> {
     /// Reviews all links. Returns those that have become listed, each with whether its peer may lack what we know.
     pub(super) fn review(&mut self, now: Instant) -> Vec<(LinkId, bool)> {
-        let members = self.follow_size(now);
+        let members = self.update_sparse_mode(now);
         if self.dials.sparse.is_sparse() {
             let state = |(peer, id)| (peer, self.table.ready(id).is_established);
             let connected = Connected::from_iter(self.table.connections().map(state));
@@ -58,13 +59,14 @@ impl Links<'_> {
             .filter_map(|(id, interest)| self.apply(id, interest, now))
             .collect();
 
-        self.follow_unconnected(now);
+        self.update_nat_traversal_peers(now);
         self.dials.request_scan();
         listed
     }
 
-    /// Marks our entry in a large network, and decides whether the mesh is sparse. Returns the members.
-    fn follow_size(&mut self, now: Instant) -> Vec<PeerName> {
+    /// In a large network, marks our entry as that of a backbone member. Decides whether the mesh is sparse, and
+    /// returns the backbone members.
+    fn update_sparse_mode(&mut self, now: Instant) -> Vec<PeerName> {
         let topology = &mut *self.topology;
         let sparse = &mut self.dials.sparse;
         if self.config.may_be_sparse()
@@ -74,7 +76,8 @@ impl Links<'_> {
             topology.announce_soon(now);
         }
 
-        // A newcomer that a full peer has turned away reaches nobody yet.
+        // Count only reachable members, unless we have no links. A new peer that was refused at a connection limit
+        // has the topology, but reaches nobody yet.
         let graph = topology.peers.graph();
         let is_outside = topology.peers.own().adjacencies.is_empty();
         let is_reached = graph.listed.reachable_from(graph.own_index);
@@ -100,6 +103,7 @@ impl Links<'_> {
         members
     }
 
+    /// Schedules the dials that may repair a partition.
     fn heal(&mut self, now: Instant) {
         for (peer, address) in self.topology.lost_majority.drain(..) {
             self.dials.sparse.repair.note_lost(peer, address, now);
@@ -168,7 +172,7 @@ impl Links<'_> {
         }
     }
 
-    /// Returns what we want of a link.
+    /// Returns whether we need a link advertised in the topology, only for direct traffic, or not at all.
     fn interest(
         &mut self,
         peer: PeerName,
@@ -217,7 +221,8 @@ impl Links<'_> {
         }
     }
 
-    /// Tells the other end what we want, and lists, unlists or ends the link. Returns as [`Self::review`] does.
+    /// Sends our interest in a link to the other end, and lists, unlists or closes the link. If the link has become
+    /// listed, returns it with whether its peer may lack our state.
     fn apply(&mut self, id: LinkId, interest: Interest, now: Instant) -> Option<(LinkId, bool)> {
         let link = self.table.ready(id);
         let peer = link.remote();
@@ -236,7 +241,7 @@ impl Links<'_> {
             && !self.dials.sparse.has_traffic(peer)
             && let Err(error) = self.check_limit()
         {
-            self.say_full(id);
+            self.send_limit_reached(id);
             self.end(id, &error, CloseReason::ConnLimit, now);
             return None;
         }
@@ -250,7 +255,7 @@ impl Links<'_> {
             && self.table.connection_count() - self.topology.peers.own().adjacencies.len()
                 > UNLISTED_MAX
         {
-            self.say_full(id);
+            self.send_limit_reached(id);
             self.end(id, &no_direct_room(), CloseReason::ConnLimit, now);
             return None;
         }

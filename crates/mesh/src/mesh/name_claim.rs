@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use wire::LinkId;
 use wire::identity::{Age, Claimant, Standing};
 
-/// How long a refused daemon stays outside after the last sign of the other. It asks once a minute, so the other host
-/// has at least four minutes for a reboot.
+/// How long a refused daemon stays out of the network after the last sign of the daemon that has its name. It checks
+/// once a minute, so that daemon's host has at least four minutes for a reboot.
 const REFUSED_FOR: Duration = Duration::from_secs(300);
 /// The longest that a new daemon's address allocation waits for a peer to accept or refuse it.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
@@ -24,6 +24,7 @@ const COPY_REPORTED_FOR: Duration = Duration::from_secs(150);
 /// The state of this daemon's claim.
 #[derive(Debug)]
 pub(super) struct NameClaim {
+    /// Whether our peer name is new, accepted by a peer, or refused.
     standing: Standing,
     since: Instant,
     pause: Pause,
@@ -46,7 +47,7 @@ enum Pause {
 pub(super) struct Check {
     /// The daemon that we know under that name.
     pub(super) holder: Claimant,
-    /// Our connection to it, and how many messages had arrived on it.
+    /// Our connection to the holder, and how many messages had arrived on it when the check began.
     pub(super) connection: Option<(LinkId, u64)>,
     pub(super) deadline: Instant,
     /// The verdict, once it has arrived.
@@ -80,7 +81,7 @@ impl NameClaim {
         self.standing == Standing::Refused
     }
 
-    /// Changes our standing, as of `since`.
+    /// Records that our name is new, accepted or refused, as of `since`.
     pub(super) const fn set(&mut self, standing: Standing, since: Instant) {
         self.standing = standing;
         self.since = since;

@@ -256,7 +256,7 @@ impl Mesh {
     /// Returns counts for metrics, and peer addresses for the firewall.
     pub fn counts(&self) -> MeshCounts {
         let connections = self.table.connections();
-        let met = self.met_addresses();
+        let met = self.confirmed_addresses();
         let mut told: BTreeSet<SocketAddr> = self.dials.scheduler.addresses().collect();
         if self.is_sparse() {
             // The firewall must also guard the peers that are not dialled.
@@ -288,7 +288,7 @@ impl Mesh {
     }
 
     /// Returns the listening addresses of connected peers, and the addresses that the operator gave.
-    fn met_addresses(&self) -> BTreeSet<SocketAddr> {
+    fn confirmed_addresses(&self) -> BTreeSet<SocketAddr> {
         let connected = self.table.connections().filter_map(|(_, id)| {
             let remote = self.table.get(id)?.remote;
             // The source port of an inbound link is not the port at which the peer listens.

@@ -36,7 +36,7 @@ type Key = (PeerName, u64);
 
 /// The state of passphrase rotation that persists between inputs.
 pub(super) struct RotationState {
-    /// Our report, once anybody has needed it. It is among the `reports` too.
+    /// Our own report, once a rotation has needed one. It is also in `reports`.
     own: Option<Report>,
     /// The highest version of our report that an earlier process or other passphrases had.
     former_version: Option<u64>,
@@ -51,8 +51,9 @@ pub(super) struct RotationState {
 
 #[derive(Default)]
 struct Neighbour {
-    /// Whether it has been sent all reports during the present change.
+    /// Whether the neighbour has been sent all reports during the current rotation.
     is_greeted: bool,
+    /// The reports that have yet to be sent to the neighbour.
     unsent: BTreeSet<Key>,
     comparer: Comparer,
 }
@@ -127,7 +128,7 @@ pub(super) struct Rotation<'a> {
 impl Rotation<'_> {
     /// Asks the neighbours to resend their reports after a handover.
     pub(super) fn resume(&mut self, now: Instant) {
-        for link in self.able_links() {
+        for link in self.encrypted_weft_links() {
             self.send(link, &Message::Hello);
         }
         self.state.note_links(now);
@@ -151,7 +152,7 @@ impl Rotation<'_> {
             Ok(Some(message)) => message,
             Ok(None) => return,
             Err(error) => {
-                return self.links.log_oddity(
+                return self.links.log_unexpected_message(
                     link,
                     &format!("ignoring a message about passphrases: {error}"),
                 );
@@ -226,7 +227,7 @@ impl Rotation<'_> {
     /// Updates our report, and sends the reports and comparison steps that are due.
     pub(super) fn tend(&mut self, now: Instant) {
         self.state.due = None;
-        let able = self.able_links();
+        let able = self.encrypted_weft_links();
         self.state.neighbours.retain(|link, _| able.contains(link));
 
         let own_key = (self.config.name, self.peers.own().uid);
@@ -348,7 +349,7 @@ impl Rotation<'_> {
             .is_some_and(|ready| ready.is_connection && ready.between_wefts && ready.is_encrypted)
     }
 
-    fn able_links(&self) -> BTreeSet<LinkId> {
+    fn encrypted_weft_links(&self) -> BTreeSet<LinkId> {
         let all = self.links.connections().map(|(_, link)| link);
         all.filter(|link| self.is_able(*link)).collect()
     }
@@ -364,7 +365,8 @@ fn is_present(peers: &PeerTable, (name, uid): &Key) -> bool {
     peers.get(*name).is_some_and(|peer| peer.uid == *uid)
 }
 
-/// Returns a secret and a public random value. The state of the source is secret, and each link has stirred it.
+/// Returns a secret and a public random value. No fresh seed is needed: the state of the key source is secret, and
+/// the seed of every link has been mixed into it.
 fn draw(keys: &mut KeySource) -> (zeroize::Zeroizing<[u8; 32]>, u64) {
     keys.next_key(LinkSeed([0; 32].into()))
 }

@@ -41,7 +41,8 @@ impl Mesh {
             self.table.ready_mut(link).is_draining = true;
             self.links().set_detour(link, true, now);
         }
-        // A neighbour that learnt only of its own connection would choose a relay whose connection is being replaced too.
+        // Send our entry to all neighbours at once. One that learnt only of its own connection's detour would choose
+        // a relay whose connection to us is being replaced too.
         for (_, link) in Vec::from_iter(self.table.listed().filter(|_| !old.is_empty())) {
             self.gossip().send_own_entry(link);
         }

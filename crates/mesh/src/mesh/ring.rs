@@ -1,4 +1,4 @@
-//! Sends and receives the address ring as differences. [`crate::link::ring_diffs`] has the state of each link.
+//! Sends and receives the IPAM ring as diffs. [`crate::link::differences`] has the state of each link.
 
 use std::time::Instant;
 

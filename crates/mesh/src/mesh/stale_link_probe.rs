@@ -4,8 +4,8 @@
 //! closed or have continued past, and TCP reveals that only on a write. All links are affected together, so one
 //! heartbeat a second on each link in turn is enough. When one link turns out stale, all are probed at once.
 //!
-//! Between peers that probe their tunnels, those reveal a suspension. The heartbeat only has to find a TCP connection that
-//! has failed alone, so the dialler sends one every ten seconds.
+//! If two peers probe their tunnels, those probes reveal a suspension. The heartbeat then only has to find a TCP
+//! connection that failed while its tunnels work, so the dialler sends one every ten seconds.
 
 use std::time::{Duration, Instant};
 
@@ -26,6 +26,7 @@ const ALL_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct StaleLinkProbe {
     due: Option<Instant>,
+    /// The peer whose turn it was last.
     probed: Option<PeerName>,
     all_probed_at: Option<Instant>,
 }

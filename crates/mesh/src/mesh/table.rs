@@ -23,11 +23,12 @@ pub(super) struct LinkTable {
     links: BTreeMap<LinkId, Link>,
     /// Our connections. Invariant: the listed ones have the same names as the adjacencies of our entry.
     connections: BTreeMap<PeerName, LinkId>,
-    /// Before that no link has missed its deadline or needs a heartbeat: both move only later.
+    /// A lower bound for the next timeout or heartbeat of any link. It stays valid, because both only move later.
     due: Option<Instant>,
     /// Links something was queued for since outboxes were last looked at.
     queued: BTreeSet<LinkId>,
-    /// Whether a link that could not be replaced has swallowed gossip, which other neighbours can supply.
+    /// Whether gossip may have been lost on a stalled link that could not be replaced. Other neighbours can supply
+    /// it.
     pub(super) has_lost_gossip: bool,
     /// The channels that have a separate form for Weft peers.
     extended_channels: Vec<ExtendedChannel>,
@@ -300,12 +301,12 @@ impl LinkTable {
             outputs.push(MeshOutput::OverlayControl { link: id, control });
         } else {
             let tag = control.index.map_or(control.tag, |_| 7);
-            self.log_oddity(id, &format!("ignoring unknown protocol tag: {tag}"));
+            self.log_unexpected_message(id, &format!("ignoring unknown protocol tag: {tag}"));
         }
     }
 
     /// Logs an odd message of a link.
-    pub(super) fn log_oddity(&self, id: LinkId, text: &str) {
+    pub(super) fn log_unexpected_message(&self, id: LinkId, text: &str) {
         let conn = self.label(id);
         info!(%conn, "{text}");
     }

@@ -20,7 +20,7 @@ use crate::routes::{Routes, gossip_broadcast, has_established_route, next_hops};
 
 /// How long after a change of our entry it is announced, so that several changes are batched.
 const ANNOUNCE_DELAY: Duration = Duration::from_secs(1);
-/// The same in a sparse mesh, where the routes of others depend on our links.
+/// Replaces [`ANNOUNCE_DELAY`] in a sparse mesh, where the routes of other peers depend on our links.
 const SPARSE_ANNOUNCE_DELAY: Duration = Duration::from_millis(250);
 /// How long after a topology update unreachable peers are looked for.
 const COLLECT_DELAY: Duration = Duration::from_secs(1);
@@ -48,11 +48,12 @@ pub(super) struct Topology {
     /// calculated for use.
     gossip_unicast: Option<BTreeMap<PeerName, PeerName>>,
 
-    /// The same over paths on which only members of the backbone relay.
+    /// Like `gossip_unicast`, but over paths on which only backbone members relay.
     member_unicast: Option<BTreeMap<PeerName, PeerName>>,
     /// Whether the last review found the mesh to be sparse.
     pub(super) is_sparse: bool,
-    /// For the next review: some peers of a majority that was forgotten, and where they listen.
+    /// A sample of the peers that were garbage collected when most of the network became unreachable, with their
+    /// listening addresses. The next review schedules dials to them.
     pub(super) lost_majority: Vec<(PeerName, SocketAddr)>,
     /// The last known versions of the entries of lost neighbours, oldest first.
     lost_neighbours: VecDeque<KnownEntry>,
@@ -187,8 +188,8 @@ impl Topology {
         gossip_broadcast(&self.peers.graph(), origin)
     }
 
-    /// In a sparse mesh, takes the new entries of unreachable peers out of some news. Hosts forget such entries at different
-    /// moments, and would otherwise tell them to each other for ever.
+    /// In a sparse mesh, removes the new entries of unreachable peers from `changes`, and returns them. Hosts garbage
+    /// collect such entries at different moments, and would otherwise gossip them to each other for ever.
     pub(super) fn take_unreachable(&mut self, changes: &mut ChangedEntries) -> ChangedEntries {
         if !self.is_sparse {
             return ChangedEntries::new();
@@ -313,7 +314,8 @@ impl Topology {
         }
     }
 
-    /// Before the first connection, withholds our short id. With the lower name we would take it from a peer that uses it.
+    /// Before the first connection, takes our short id out of our entry until we know that it is free. The lowest
+    /// name wins a contested id, so we might otherwise take it from a peer that is using it.
     pub(super) fn withhold_short_id(&mut self, now: Instant) {
         if std::mem::take(&mut self.is_short_id_unchecked) {
             self.peers.withhold_short_id();

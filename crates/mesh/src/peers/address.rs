@@ -39,8 +39,8 @@ impl RemoteAddress {
     }
 }
 
-/// Returns whether the port of a valid address is written without zeros in front. Only there the standard library takes
-/// more than one text for an address of IPv4.
+/// Returns whether the port of a valid address has no leading zeros. Those are the only way in which the standard
+/// library accepts more than one text for the same IPv4 socket address.
 fn is_canonical_port(text: &str) -> bool {
     let port = text.rsplit(':').next().unwrap_or_default();
     port == "0" || !port.starts_with('0')

@@ -28,7 +28,7 @@ pub(crate) const PLAUSIBLE_VERSIONS: u64 = 1 << 48;
 /// large the jump. Above it only small jumps are made, so that we do not run out of versions below
 /// [`PLAUSIBLE_VERSIONS`].
 pub(crate) const BUMP_VERSION_LIMIT: u64 = 1 << 47;
-/// How far our entry may still jump above that limit.
+/// How far our version may still jump above [`BUMP_VERSION_LIMIT`].
 const SMALL_LEAD: u64 = 1 << 20;
 /// How long a neighbour has to contradict what we hold about it.
 const OWNER_TIMEOUT: Duration = Duration::from_secs(15);
@@ -177,7 +177,7 @@ impl EntryConflicts {
             .refused
             .get(&name)
             .filter(|earlier| now < earlier.until);
-        // Several forgeries may be under way: all that is out of reach is refused.
+        // Several forged entries may be circulating. Keep the lowest ceiling, so that all of them are refused.
         let ceilings = [found, earlier.and_then(|earlier| earlier.ceiling)];
         let ceiling = ceilings.into_iter().flatten().min();
 

@@ -24,7 +24,7 @@ impl PeerEntry {
     /// Records which connections differ from `old`, the entry that this one replaces, so that deltas can be computed
     /// later. Does nothing if this entry already has a change history.
     pub(crate) fn record_changes(&mut self, old: Option<&Self>) {
-        if self.history.is_dated() {
+        if self.history.has_recorded_changes() {
             return;
         }
         let version = self.version;

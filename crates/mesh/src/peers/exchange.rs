@@ -186,7 +186,7 @@ impl PeerTable {
                     });
                     continue;
                 }
-                EntryContent::Change { .. } => match self.judge_change(source, &entry) {
+                EntryContent::Change { .. } => match self.check_delta(source, &entry) {
                     DeltaVerdict::Useless => continue,
                     DeltaVerdict::Unusable(wanted) => {
                         applied.wanted.push(wanted);
@@ -216,7 +216,7 @@ enum DeltaVerdict {
 }
 
 impl PeerTable {
-    fn judge_change(&mut self, source: GossipSource, news: &EntryNews) -> DeltaVerdict {
+    fn check_delta(&mut self, source: GossipSource, news: &EntryNews) -> DeltaVerdict {
         let EntryContent::Change {
             base,
             check,

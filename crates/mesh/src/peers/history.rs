@@ -12,10 +12,10 @@ const REMOVED_MAX: usize = 64;
 pub(super) struct History {
     /// The oldest version since which every change is known; 0 in entries fresh from gossip.
     floor: u64,
-    /// One version before that from which the difference is known too, 0 if none: what was between
-    /// the two we never saw.
+    /// One version older than `floor` from which a delta can also be computed, or 0. We never saw the versions
+    /// between the two.
     also: u64,
-    /// Connections gone since then, with the version that no longer had them.
+    /// The removed connections, each with the first version that no longer had it.
     removed: BTreeMap<PeerName, u64>,
     /// Whether the peer itself tells this version to all its neighbours that understand deltas.
     pub(super) told: bool,
@@ -23,7 +23,7 @@ pub(super) struct History {
 
 impl History {
     /// Returns whether the difference from the previous entry has been recorded.
-    pub(super) fn is_dated(&self) -> bool {
+    pub(super) fn has_recorded_changes(&self) -> bool {
         self.floor != 0
     }
 

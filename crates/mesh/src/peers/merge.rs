@@ -152,13 +152,13 @@ impl PeerTable {
         if is_known || entry.version < own.version || !can_bump_past(own.version, entry.version) {
             return false;
         }
-        self.note_other(entry.uid, entry.version);
+        self.note_other_incarnation(entry.uid, entry.version);
         self.bump_version(entry.version);
         true
     }
 
     /// Records a newer entry with our name if it is from another incarnation.
-    fn note_other(&mut self, uid: u64, version: u64) {
+    fn note_other_incarnation(&mut self, uid: u64, version: u64) {
         if uid != self.own().uid {
             self.note_newer_own_entry(NewerOwnEntry { uid, version });
         }
@@ -195,7 +195,7 @@ impl PeerTable {
         if is_past || !can_bump_past(own.version, summary.version) {
             return false;
         }
-        self.note_other(summary.uid, summary.version);
+        self.note_other_incarnation(summary.uid, summary.version);
         self.bump_version(summary.version);
         true
     }

@@ -37,14 +37,16 @@ pub(crate) enum CacheLookup {
 #[derive(Debug)]
 struct MergedPayload {
     hash: u64,
-    /// Neighbours of whom it says something else than we hold, and who did not send it yet.
+    /// The neighbours whose entry in the payload differs from the stored one, and that have not yet sent it
+    /// themselves.
     contested: Vec<PeerName>,
 }
 
 impl MergeCache {
     /// How many payloads are remembered.
     const MAX: usize = 256;
-    /// How many contested neighbours of each; others have to wait until it is forgotten.
+    /// The most contested neighbours that are kept for one payload. If any other sends the payload, it is not merged
+    /// again until it has left the cache.
     const CONTESTED_MAX: usize = 64;
 
     /// Creates an empty cache. `secret` keys its hash.

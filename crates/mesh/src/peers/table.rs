@@ -42,15 +42,15 @@ pub(crate) struct PeerTable {
     peers: BTreeMap<PeerName, Arc<PeerEntry>>,
     short_ids: ShortIds,
     conflicts: EntryConflicts,
-    /// Sum over all peers but ourselves.
+    /// The number of adjacencies in all entries except ours.
     adjacency_count: usize,
     /// The step between the versions of our entry.
     version_step: u64,
     /// Counts changes of entries.
     revision: u64,
-    /// The greatest entry of our name that another incarnation told since last asked.
+    /// The highest-versioned entry with our name from another incarnation, since [`Self::take_newer_own_entry`].
     newer_own_entry: Option<NewerOwnEntry>,
-    /// As of when it was last asked for.
+    /// The cached result of [`Self::graph`].
     graph: Arc<Graph>,
 }
 

@@ -27,16 +27,20 @@ const LOST_MAX: usize = 32;
 const LOST_MEMORY: Duration = Duration::from_hours(24);
 /// How long the table may still show a lost peer, because its other links have not timed out yet.
 const LOST_GRACE: Duration = Duration::from_mins(2);
-/// Links to named peers stay in the backbone if at most so many are named, and the peer has at most so many links.
+/// Links to named peers stay in the backbone only if the operator named at most this many addresses.
 const KEPT_MAX: usize = 8;
-const CROWD: usize = 32;
-/// How long peers take to give up the links of a full mesh. Until then all of them look crowded.
-const THINNING: Duration = Duration::from_secs(10);
+/// A named peer with more links than this is crowded, and our link to it does not stay in the backbone.
+const CROWDED_LINK_COUNT: usize = 32;
+/// How long peers take to close the surplus links of a full mesh after it becomes sparse. Until then every peer looks
+/// crowded.
+const THINNING_TIME: Duration = Duration::from_secs(10);
 /// How many members dial a missing address of a long list in each round, on average.
-const CALLERS: usize = 8;
-/// At the start, a long list is dialled in steps that grow fourfold. The first connection gets time to bring the table.
+const DIALLERS_PER_ROUND: usize = 8;
+/// At start, a long list of named addresses is dialled in batches. The first has this size, and each later one makes
+/// the total four times as large.
 const FIRST_STEP: usize = 8;
 const STEP_INTERVAL: Duration = Duration::from_millis(250);
+/// How long the batches pause after the first connection, so that the topology can arrive over it.
 const TABLE_WAIT: Duration = Duration::from_secs(3);
 
 /// The lost neighbours and named addresses that are dialled to rejoin a partitioned network.
@@ -48,10 +52,12 @@ pub(crate) struct PartitionRepair {
     owners: BTreeMap<SocketAddr, PeerName>,
     /// The addresses that the operator named but that are not dialled for now.
     pub(crate) skipped: BTreeSet<SocketAddr>,
+    /// When [`THINNING_TIME`] ends.
     thinned_at: Option<Instant>,
     /// How many addresses of a long list have been released, and when the next are.
     released: usize,
     next_step: Option<Instant>,
+    /// Whether the pause of [`TABLE_WAIT`] has been made.
     has_waited: bool,
     next_round: Option<Instant>,
 }
@@ -121,7 +127,7 @@ impl PartitionRepair {
         match (network.is_sparse, is_long) {
             (false, false) => self.skipped.clear(),
             (false, true) => self.release_in_steps(network, now, rng),
-            (true, false) => self.spare_reached(network, is_round, now),
+            (true, false) => self.skip_reachable_addresses(network, is_round, now),
             (true, true) => {
                 self.skipped.clone_from(&network.direct_addresses);
                 self.released = 0;
@@ -132,7 +138,7 @@ impl PartitionRepair {
         }
 
         if is_round {
-            dials.extend(self.take_turns(network, now));
+            dials.extend(self.take_due_lost_neighbours(network, now));
         }
         if !self.lost.is_empty() || network.is_sparse && !self.skipped.is_empty() {
             self.next_round
@@ -141,9 +147,15 @@ impl PartitionRepair {
         dials
     }
 
-    fn spare_reached(&mut self, network: &NetworkState<'_>, is_round: bool, now: Instant) {
-        let thinning = if network.peers.own().adjacencies.len() > CROWD {
-            THINNING
+    /// In a sparse mesh, skips the named addresses of reachable peers, if they are crowded or many are named.
+    fn skip_reachable_addresses(
+        &mut self,
+        network: &NetworkState<'_>,
+        is_round: bool,
+        now: Instant,
+    ) {
+        let thinning = if network.peers.own().adjacencies.len() > CROWDED_LINK_COUNT {
+            THINNING_TIME
         } else {
             Duration::ZERO
         };
@@ -188,13 +200,14 @@ impl PartitionRepair {
                 && network
                     .peers
                     .get(*owner)
-                    .is_some_and(|entry| entry.adjacencies.len() > CROWD);
+                    .is_some_and(|entry| entry.adjacencies.len() > CROWDED_LINK_COUNT);
             if is_crowded || network.direct_addresses.len() > KEPT_MAX {
                 self.skipped.insert(*address);
             }
         }
     }
 
+    /// Allows the next batch of a long list of named addresses to be dialled.
     fn release_in_steps(&mut self, network: &NetworkState<'_>, now: Instant, rng: &mut StdRng) {
         if self.released == 0 {
             self.skipped.clone_from(&network.direct_addresses);
@@ -216,7 +229,7 @@ impl PartitionRepair {
     }
 
     /// Returns the lost neighbours whose turn it is: one, or several if we are alone.
-    fn take_turns(
+    fn take_due_lost_neighbours(
         &mut self,
         network: &NetworkState<'_>,
         now: Instant,
@@ -232,7 +245,7 @@ impl PartitionRepair {
         });
 
         let count = if network.routes.len() == 1 {
-            CALLERS
+            DIALLERS_PER_ROUND
         } else {
             1
         };
@@ -251,7 +264,8 @@ impl PartitionRepair {
     }
 }
 
-/// Returns this member's share of the named addresses at which no peer is reached.
+/// Returns a random sample of the named addresses at which no peer is reachable. Its size is such that about
+/// [`DIALLERS_PER_ROUND`] members dial each address.
 fn sample_missing(network: &NetworkState<'_>, rng: &mut StdRng) -> Vec<(SocketAddr, ExpectedPeer)> {
     let mut missing = network.direct_addresses.clone();
     for (address, peer) in network.peers.listen_addresses(network.port) {
@@ -260,13 +274,13 @@ fn sample_missing(network: &NetworkState<'_>, rng: &mut StdRng) -> Vec<(SocketAd
         }
     }
 
-    let count = (CALLERS * missing.len() + rng.random_range(0..network.routes.len()))
+    let count = (DIALLERS_PER_ROUND * missing.len() + rng.random_range(0..network.routes.len()))
         / network.routes.len();
     let mut missing = Vec::from_iter(missing);
     missing.shuffle(rng);
     missing
         .iter()
-        .take(count.min(CALLERS / 2))
+        .take(count.min(DIALLERS_PER_ROUND / 2))
         .map(|address| (*address, ExpectedPeer::Any))
         .collect()
 }

@@ -49,7 +49,8 @@ impl KeyAgreement {
         )
     }
 
-    /// Takes whole messages off the front of `received`, and adds what answers them to `output`.
+    /// Consumes the complete messages in `received`, and appends the replies to `output`. Returns the keys once the
+    /// other end has confirmed them.
     pub(super) fn read(
         &mut self,
         terms: Terms<'_>,

@@ -52,7 +52,8 @@ impl Links<'_> {
             None if self.duplicates.duplicate_peer().is_some() => {
                 let error = link.close_error_text(error);
                 let error = format!("{error}; another machine has our peer name");
-                // Displacing each other every second would keep the whole mesh busy.
+                // Redial slowly once both machines know of the conflict. If they displaced each other every second,
+                // the topology changes would keep the whole mesh busy.
                 if self.duplicates.is_past_notice(now) {
                     (error, CloseReason::NameCollision)
                 } else {
@@ -71,7 +72,9 @@ impl Links<'_> {
             .ready()
             .filter(|ready| ready.is_connection && is_by_secondary)
         {
-            // The other end has probably removed that passphrase. A connection that it refuses is not dialled in a loop.
+            // The link used our secondary passphrase, and the other end has probably removed it, so redial at once.
+            // This applies only to a connection that lasted; one that the other end refuses would be dialled in a
+            // loop.
             Some(connection)
                 if reason == CloseReason::Ordinary && self.dials.scheduler.has_lasted(id, now) =>
             {

@@ -175,7 +175,7 @@ impl Links<'_> {
         if !is_able {
             return Err(error.into());
         }
-        self.say_full(id);
+        self.send_limit_reached(id);
         Err(Refused {
             reason: CloseReason::ConnLimit,
             ..error.into()

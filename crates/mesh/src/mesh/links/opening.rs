@@ -100,7 +100,7 @@ impl Links<'_> {
         let mut params = self.params(id, addresses.1, seed, with_secondary, now);
         if let Some(weft) = &mut params.features.weft {
             weft.capabilities
-                .extend(self.replacement_word(attempt.expected));
+                .extend(self.replacement_capability(attempt.expected));
             weft.capabilities.sort_unstable();
         }
         self.start(id, addresses, attempt.expected, params, now);
@@ -133,7 +133,7 @@ impl Links<'_> {
         let config = self.config;
         let own = self.topology.peers.own();
         let versions = config.versions();
-        let mut capabilities = announced_words(config);
+        let mut capabilities = announced_capabilities(config);
         capabilities.push(self.claim.age(now).word());
         capabilities.extend(self.topology.is_sparse.then(|| SPARSE.to_owned()));
         capabilities.sort_unstable();
@@ -164,7 +164,7 @@ impl Links<'_> {
 }
 
 /// Returns the capabilities that our handshakes announce, sorted.
-pub(in crate::mesh) fn announced_words(config: &MeshConfig) -> Vec<String> {
+pub(in crate::mesh) fn announced_capabilities(config: &MeshConfig) -> Vec<String> {
     let mut words = config.weft_capabilities.clone();
     words.extend([DELTA_CAPABILITY, wire::reach::CAPABILITY].map(str::to_owned));
     words.extend((config.versions().max == 3).then(|| VERSION_3_CAPABILITY.to_owned()));

@@ -99,7 +99,7 @@ impl Links<'_> {
                 self.handle_duplicate_peer(id, now);
                 return self.refuse(id, refused, now);
             }
-            self.end_with_twin(id, &refused, now);
+            self.end_both_ends_if_self(id, &refused, now);
             return LinkProgress::Pending;
         }
         self.screen(id, now)

@@ -69,7 +69,7 @@ impl Links<'_> {
     }
 
     /// Returns the capability that names the connection which a dial is to replace.
-    pub(super) fn replacement_word(&self, expected: ExpectedPeer) -> Option<String> {
+    pub(super) fn replacement_capability(&self, expected: ExpectedPeer) -> Option<String> {
         let ExpectedPeer::Exactly(peer) = expected else {
             return None;
         };

@@ -18,7 +18,7 @@ const REJECTION_LINGER: Duration = Duration::from_secs(2);
 pub(super) struct Refused {
     pub(super) reason: CloseReason,
     pub(super) error: String,
-    /// Whether another live machine has its name. The link then stays briefly to learn that.
+    /// Whether another live machine has the remote peer's name. The link then stays open briefly, to tell the peer.
     pub(super) is_duplicate: bool,
 }
 
@@ -86,7 +86,7 @@ impl Links<'_> {
 
     /// Ends a link. If it leads to this host, also ends its other end. Otherwise the end that first sees the
     /// connection close would not learn the reason, and would dial again.
-    pub(super) fn end_with_twin(&mut self, id: LinkId, refused: &Refused, now: Instant) {
+    pub(super) fn end_both_ends_if_self(&mut self, id: LinkId, refused: &Refused, now: Instant) {
         let their_conn_id = self.table.ready(id).features.conn_id;
         self.end(id, &refused.error, refused.reason, now);
 
