@@ -82,20 +82,30 @@ pub struct Ipam {
     ring: Ring,
     /// Invariant: it owns the ranges that the ring assigns to us, and the addresses in use are those of `holdings`.
     space: Space,
+    /// The order in which addresses were released, for allocating the one that has been free longest.
     resting: Resting,
+    /// The addresses allocated on this host, by container or other identifier.
     holdings: Holdings,
+    /// Addresses in use on this host in ranges that we are not known to own.
     displaced: Displaced,
     election: Election,
     mesh: MeshView,
+    /// Local requests that cannot be served yet.
     queues: Queues,
+    /// The peers that we asked for space.
     donors: Donors,
+    /// The peers that asked us for space.
     askers: Askers,
+    /// Addresses in our ranges that are in use on other hosts.
     occupants: Occupants,
     /// The [unsettled] cuts that are gossiped with the ring: the unheard ones, then the most recently heard.
     cuts: Vec<Cut>,
+    /// Ranges that we own but hold back (do not allocate from), because another peer may use them.
     disputes: Disputes,
     weave_conflicts: WeaveConflicts,
+    /// Former owners that say they still own a range that we hold back.
     objections: Objections,
+    /// Unreachable owners of ranges, and the votes on reclaiming those ranges.
     victims: Victims,
     /// The subnets in which a request was refused for lack of addresses, and when; the latest is last.
     refused_subnets: Vec<(Subnet, Instant)>,
@@ -123,13 +133,13 @@ struct Event {
     /// Whether the ring may differ from the stored one.
     is_ring_dirty: bool,
     /// Whether the ranges that we own may have changed.
-    is_share_dirty: bool,
+    is_ownership_dirty: bool,
     /// Whether free counts may have changed.
     is_space_dirty: bool,
     /// Whether waiting requests should be retried.
     should_retry: bool,
     /// Our ranges, as last reported in `IpamOutput::RangesChanged`.
-    told_ranges: Vec<Range>,
+    reported_ranges: Vec<Range>,
     /// When the next tick is due; `None` while nothing waits for one.
     next_tick: Option<Instant>,
     /// Whether we handed everything over and serve nobody any more.
@@ -280,9 +290,9 @@ impl Ipam {
         }
 
         self.after_blocking_changed();
-        self.event.told_ranges = merge_ranges(self.ring.owned_ranges(self.config.name));
-        if !self.event.told_ranges.is_empty() {
-            let ranges = self.event.told_ranges.clone();
+        self.event.reported_ranges = merge_ranges(self.ring.owned_ranges(self.config.name));
+        if !self.event.reported_ranges.is_empty() {
+            let ranges = self.event.reported_ranges.clone();
             self.effect(IpamOutput::RangesChanged(ranges));
         }
     }
@@ -412,9 +422,9 @@ impl Ipam {
         }
 
         self.weave_conflicts.expire(now);
-        self.donate_late(now);
+        self.answer_due_space_requests(now);
         self.retry(now);
-        self.give_up_late(now);
+        self.refuse_expired_requests(now);
         self.finish(now);
     }
 
@@ -478,7 +488,7 @@ impl Ipam {
     /// Call after the ring was divided, merged or donated from. Ends the election and has waiting requests retried.
     fn ring_changed(&mut self) {
         self.event.is_ring_dirty = true;
-        self.event.is_share_dirty = true;
+        self.event.is_ownership_dirty = true;
         self.event.is_space_dirty = true;
         self.event.should_retry = true;
         if !self.ring.is_empty() {
@@ -486,7 +496,8 @@ impl Ipam {
         }
     }
 
-    /// Call after the disputed ranges have changed. Blocks those ranges, and renews the ones that are no longer held.
+    /// Call after the disputed ranges have changed. Blocks those ranges, and renews the ranges of unknown history that
+    /// are no longer held back.
     fn after_blocking_changed(&mut self) {
         let blocked = self.disputes.blocked();
         self.space.block(blocked);
@@ -515,7 +526,7 @@ impl Ipam {
 
     /// Runs every 5 s while a request waits or a container is dead.
     fn tick(&mut self, now: Instant) {
-        self.bury_dead(now);
+        self.release_dead_containers(now);
         // The rest counts rounds of asking peers, and nothing can be sent while the state is unsaved.
         if self.is_unsaved() {
             return;
@@ -613,12 +624,12 @@ impl Ipam {
             store.put_ring(us, self.config.universe, entries, self.ring.seeds());
         }
 
-        if std::mem::take(&mut self.event.is_share_dirty) {
+        if std::mem::take(&mut self.event.is_ownership_dirty) {
             let ranges = self.ring.owned_ranges(us);
             self.space.assert_matches(&ranges);
             let ranges = merge_ranges(ranges);
-            if ranges != self.event.told_ranges {
-                self.event.told_ranges.clone_from(&ranges);
+            if ranges != self.event.reported_ranges {
+                self.event.reported_ranges.clone_from(&ranges);
                 self.effect(IpamOutput::RangesChanged(ranges));
             }
         }

@@ -1,9 +1,8 @@
 //! Unique addresses on any host, without a store: the ring of Weave Net 2.8 and what runs on it. A
 //! pure state machine; see [`Ipam`]. The wire contract is docs/protocol/ipam.md.
 //!
-//! Who owns which range is the ring's business ([`ring`]); which of our own addresses are free is
-//! the space's ([`space`]); who gets the first shares is decided by election ([`paxos`]). [`Ipam`]
-//! ties them together and serves requests.
+//! [`ring`] records which peer owns which range. [`space`] tracks which of our own addresses are free. [`paxos`]
+//! elects the peers among which the first ring is divided. [`Ipam`] ties them together and serves requests.
 
 #![forbid(unsafe_code)]
 

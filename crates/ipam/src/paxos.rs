@@ -1,8 +1,8 @@
 //! Who gets the first shares: an election by gossip (docs/protocol/ipam.md 4.1).
 //!
-//! Each node keeps what every node promised and accepted, and tells all of it to everybody. A node that is elected by
-//! nobody, an observer, has no [`Paxos`]. Whoever owns one makes our own claims ([`Paxos::ours`]) durable before they
-//! are sent, together with our [`NodeId`]: restored they keep every promise, so a restart changes nothing.
+//! Each node keeps the promises and acceptances of every node, and gossips all of them. An observer does not vote and
+//! has no [`Paxos`]. The caller must store our own claims ([`Paxos::ours`]) and our [`NodeId`] before the claims are
+//! sent. A node restored from them keeps every promise, so a restart changes nothing.
 //!
 //! Weave Net takes a value for chosen when a quorum accepted it in whatever ballots. That is not enough: a later ballot
 //! may see none of those votes but the lower one of two that disagree. Here a value is chosen when a quorum accepted it
@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use wire::PeerName;
 use wire::ipam::{AcceptedValue, NODES_MAX, NodeClaims, NodeId, ProposalId};
 
-/// Highest round that is believed. Nobody gets there by proposing; a claim above it is ignored, so
-/// that nobody can make the next round impossible.
+/// The highest round that is accepted. Normal proposals never reach it. Claims above it are ignored, so that a peer
+/// cannot use up the round numbers.
 pub const ROUND_MAX: u64 = 1 << 48;
 
 /// One node's view of the election.

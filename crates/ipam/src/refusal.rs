@@ -1,7 +1,7 @@
 //! Why a request is not served.
 //!
-//! Conditions, not advice: what to do about them is for the edge to say, in the words of whoever reads it. Where Weave
-//! Net has a text for one, `Display` is that text.
+//! A refusal states the condition only. The interface that shows it to the user adds the advice. Where Weave Net has
+//! a message for a condition, `Display` prints that message.
 
 use std::fmt;
 use std::net::Ipv4Addr;
@@ -20,7 +20,7 @@ pub enum Refusal {
     /// Its caller, its container or this peer is going away.
     #[error("cancelled")]
     Cancelled,
-    /// This peer allocates no addresses. Said by who would have asked the allocator.
+    /// Address allocation is off on this peer. The caller produces this refusal, as there is no allocator.
     #[error("address allocation is not enabled")]
     Disabled,
     /// Another live machine has our name.
@@ -37,7 +37,7 @@ pub enum Refusal {
         /// Everything that is managed.
         universe: Subnet,
     },
-    /// Somebody here uses an address that is not managed, or somebody without a name one that is.
+    /// The address is in use on this host: either it is outside the allocation range, or an anonymous caller has it.
     #[error("address {cidr} already in use{}", by(holder.as_deref()))]
     InUse {
         /// The address.
@@ -66,7 +66,7 @@ pub enum Refusal {
     /// Nothing to give back.
     #[error("Delete: no addresses for {ident}")]
     NothingHeld {
-        /// Whose everything was meant.
+        /// The identifier whose addresses were to be released.
         ident: String,
     },
     /// The address to give back is not held by its supposed holder.
@@ -100,13 +100,13 @@ pub enum Refusal {
     /// Nobody has divided the range yet.
     #[error(transparent)]
     NoRing(#[from] NoRing),
-    /// Who would have to agree with us, or could give us space, manages another range.
+    /// A peer that is needed for the election, or could donate space, has a different allocation range.
     #[error("IP allocation ranges differ: {peer} has {}, this peer has {}",
         Prefix(*received), Prefix(*ours))]
     OtherRange {
         /// Who.
         peer: Peer,
-        /// By its word; not validated.
+        /// The range that the peer reported; not validated.
         received: Range,
         /// Everything that we manage.
         ours: Range,
@@ -166,7 +166,7 @@ pub enum NoRing {
     /// Another live machine has our name, so we do not vote.
     #[error("{0}")]
     NameTaken(DuplicatePeer),
-    /// We do not vote, and nobody told us.
+    /// This peer is an observer, and has not received a ring yet.
     #[error("no ring yet: this peer is an observer and waits for others to divide the range")]
     Observer,
     /// Too few vote.
@@ -206,7 +206,7 @@ pub enum Dispute {
         /// Its former owner.
         former: Peer,
     },
-    /// By one of so many contests that this one is not kept.
+    /// The range is contested, but there are too many contests to keep the details of this one.
     #[error("range contested: {range}")]
     Unlisted {
         /// The range.
@@ -217,14 +217,14 @@ pub enum Dispute {
 /// How the peer that owns an address has responded to a request for it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OwnerResponse {
-    /// It does not give it.
+    /// The owner refuses to donate the address.
     Denies,
-    /// It could not be asked, and not for the first time.
+    /// Sending the request to the owner failed repeatedly.
     NotAsked {
         /// Why.
         error: String,
     },
-    /// Nothing yet.
+    /// The owner has not answered yet.
     Silent,
     /// It is out of reach.
     OutOfReach,

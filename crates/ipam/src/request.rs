@@ -37,10 +37,10 @@ pub trait Ask {
     /// What it is answered by, unless it is refused.
     type Answer;
 
-    /// The request in the list of all.
+    /// Wraps the request in [`Request`].
     fn request(self) -> Request;
 
-    /// Its answer out of the list of all; `None` if that is the answer to another request.
+    /// Unwraps the answer. Returns `None` if it belongs to another kind of request.
     fn read(answer: Answer) -> Option<Self::Answer>;
 }
 
@@ -111,7 +111,7 @@ pub struct Lookup {
     pub subnet: Option<Subnet>,
 }
 
-/// Who has what, also where the range is another's by now.
+/// Lists all identifiers with their addresses, including addresses in ranges that another peer now owns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct List;
 
@@ -144,7 +144,7 @@ pub struct Seed;
 pub struct TakeOver {
     /// Nickname or name, as typed.
     pub peer: String,
-    /// Also if it is in reach: what it uses is then given out again.
+    /// Take the ranges even if the peer is reachable. Addresses that it uses may then be allocated a second time.
     pub is_forced: bool,
 }
 

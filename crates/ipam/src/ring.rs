@@ -1,10 +1,11 @@
 //! The ring: which peer owns which addresses (docs/protocol/ipam.md 2).
 //!
-//! A ring is a sorted list of entries over a universe. An entry owns the addresses from its token
-//! to the next token; the last entry also owns what lies below the first token. Every peer holds a
-//! copy. Only the owner of an entry changes it, and each change raises its version, so copies are
-//! merged entry by entry ([`Ring::merge`]). Who takes an entry over begins a later *generation* of
-//! versions, by which cuts that were never heard of are settled. Tokens are never removed.
+//! A ring is a sorted list of entries over the *universe*, the allocation range. An entry owns the addresses from its
+//! *token* (first address) to the next token; the last entry also owns what lies below the first token. Every peer
+//! holds a copy. Only the owner of an entry changes it, and each change raises its version, so copies are merged
+//! entry by entry ([`Ring::merge`]). A *cut* is a new token that splits an entry, as in a donation. A peer that takes
+//! an entry over starts a later *generation* of versions, which decides about cuts that it never heard of. Tokens are
+//! never removed.
 //!
 //! Which of our addresses are in use is not known here; [`crate::space`] knows.
 
@@ -22,15 +23,15 @@ use wire::{PeerName, Range};
 use crate::address::{merge_ranges, overlaps_any};
 pub use merge::{Contest, Gain, Merged};
 
-/// Most entries a ring may grow to by what others say. Each address given to another peer by name
-/// costs two; a ring of this size still fits into a message of 10 MB.
+/// The most entries that a ring may grow to by merging. Each single address that is donated costs two entries. A ring
+/// of this size still fits into a message of 10 MB.
 pub const ENTRIES_MAX: usize = 1 << 18;
 /// The number of versions in one *generation*. A range that is taken over starts a new generation, whatever its old
 /// owner changes meanwhile, and so do all cuts in it. (Weave Net adds 100, and leaves cuts at 0.)
 pub(crate) const GENERATION: u32 = 1 << 16;
-/// How many generations a range advances when a leaving peer hands it over, so that it beats any renewal by its old
-/// owner.
-const HEIR_GENERATIONS: u32 = 4;
+/// How many generations a range advances when a leaving peer hands it over, so that it beats a renewal that its old
+/// owner makes meanwhile.
+const HANDOVER_GENERATIONS: u32 = 4;
 /// How many generations a range advances on `rmpeer`. It must beat a handover: a removed peer that returns and leaves
 /// does not know of the takeover, and nor does its recipient.
 const TAKEOVER_GENERATIONS: u32 = 8;
@@ -45,7 +46,7 @@ const VOTE_GENERATIONS: u32 = 12;
 pub struct Ring {
     universe: Range,
     us: PeerName,
-    /// Shared with snapshots; copied if they change while one is kept.
+    /// The entries, shared copy-on-write with snapshots.
     entries: Arc<Vec<Entry>>,
     seeds: Vec<PeerName>,
 }
@@ -78,10 +79,10 @@ pub enum RingError {
     /// More than [`ENTRIES_MAX`] entries.
     #[error("ring with {0} entries, at most {ENTRIES_MAX} are kept")]
     TooManyEntries(usize),
-    /// The ring was first divided among others.
+    /// The received ring was first divided among different seed peers.
     #[error("{}", seeds_text(received, ours, &|_| String::new()))]
     DifferentSeeds {
-        /// By the ring received.
+        /// The seed peers of the received ring.
         received: Vec<PeerName>,
         /// By ours.
         ours: Vec<PeerName>,
@@ -90,7 +91,7 @@ pub enum RingError {
     #[error("Incompatible IP allocation ranges (received: {}, ours: {})",
         Prefix(*received), Prefix(*ours))]
     DifferentRange {
-        /// By the ring received; not validated.
+        /// The allocation range of the received ring; not validated.
         received: Range,
         /// By ours.
         ours: Range,
@@ -191,12 +192,12 @@ impl Ring {
 
     /// Returns whether an entry of this version for an address is of our generation or an earlier one, but not of the
     /// first. That happens when two peers took over the same range.
-    pub(crate) fn is_rival_word(&self, address: u32, version: u32) -> bool {
+    pub(crate) fn is_rival_version(&self, address: u32, version: u32) -> bool {
         let generation = first_of_generation(version);
         generation > 0 && generation <= self.generation(address)
     }
 
-    /// Returns whether there can be a [rival entry](Self::is_rival_word) for a range of ours among these merged ranges.
+    /// Returns whether there can be a [rival entry](Self::is_rival_version) for a range of ours among these merged ranges.
     pub(crate) fn may_have_rival(&self, among: &[Range]) -> bool {
         let mut ours = self.segments().filter(|(_, owner)| *owner == self.us);
         ours.any(|(range, _)| overlaps_any(among, range) && self.generation(range.start) > 0)
@@ -271,8 +272,8 @@ impl Ring {
             .chain(entries)
     }
 
-    /// Divides an empty ring among peers: halves of peers share halves of the universe, down to
-    /// one peer or one address.
+    /// Divides an empty ring among peers. Each half of the peers gets half of the range, recursively, down to one
+    /// peer or one address.
     pub fn claim_for_peers(&mut self, peers: &[PeerName]) {
         assert!(self.is_empty(), "only an empty ring is divided");
         let peers: BTreeSet<PeerName> = peers.iter().copied().collect();
@@ -344,7 +345,8 @@ impl Ring {
         self.assert_invariants();
     }
 
-    /// Inserts an entry, all free, where none begins. What it cuts off is not taken note of.
+    /// Inserts an entry with all addresses free at a new token, and returns its index. The entry that it shortens is
+    /// not updated.
     fn insert(&mut self, token: u32, peer: PeerName) -> usize {
         let index = self.position(token).expect_err("no entry begins here");
         let before = index.checked_sub(1).unwrap_or(self.entries.len() - 1);
@@ -361,7 +363,7 @@ impl Ring {
         index
     }
 
-    /// Inserts an entry into one of ours, which is changed by that.
+    /// Like [`Self::insert`], but also updates the version and free count of our entry that it shortens.
     fn split(&mut self, token: u32, peer: PeerName) -> usize {
         let index = self.insert(token, peer);
         let before = index.checked_sub(1).unwrap_or(self.entries.len() - 1);
@@ -379,8 +381,8 @@ impl Ring {
         self.report_free_except(&[], free_in)
     }
 
-    /// The same, but entries that begin in a `frozen` range stay as they are: we are about to lose
-    /// them ([`Contest::is_lost`]) or may have given them away, and a higher version would say otherwise.
+    /// Like [`Self::report_free`], but skips the entries that begin in a `frozen` range. We are about to lose those
+    /// ([`Contest::is_lost`]) or may have donated them, and a higher version would claim them back.
     pub fn report_free_except(&mut self, frozen: &[Range], free_in: impl Fn(Range) -> u32) -> bool {
         let frozen = merge_ranges(frozen.to_vec());
         let is_frozen = |token: u32| {
@@ -431,7 +433,7 @@ impl Ring {
     /// (ascending). They get the second version of their generation, so that they are not mistaken for [returned
     /// ranges](Self::returned_since).
     pub fn leave_to(&mut self, heir: PeerName, held: &[Range]) -> Vec<Range> {
-        self.pass(self.us, heir, HEIR_GENERATIONS * GENERATION + 1, held)
+        self.pass(self.us, heir, HANDOVER_GENERATIONS * GENERATION + 1, held)
     }
 
     /// Like [`Self::transfer`], after a majority vote. It outranks an operator's takeover and a leaving peer's
@@ -518,8 +520,8 @@ impl Ring {
         any
     }
 
-    /// Whom to ask for space in `wanted`, best first: others who report free addresses there. Who
-    /// has more is likelier to come first (docs/protocol/ipam.md 2.3).
+    /// Returns the other peers that report free addresses in `wanted`, in the order in which to ask them. A peer with
+    /// more is likelier to come first (docs/protocol/ipam.md 2.3).
     pub fn choose_donors(&self, wanted: Range, rng: &mut impl Rng) -> Vec<PeerName> {
         let mut free: BTreeMap<PeerName, u64> = BTreeMap::new();
         let below = self.below_first();
@@ -572,7 +574,7 @@ impl Ring {
         Range::new(self.universe.start, end)
     }
 
-    /// Where an entry ends, wrapping left aside.
+    /// Returns where an entry ends, ignoring any part that wraps around.
     fn end_of(&self, index: usize) -> u32 {
         let next = self.entries.get(index + 1);
         next.map_or(self.universe.end, |entry| entry.token)

@@ -1,7 +1,6 @@
-//! What a status is made of: parts of an allocator, shared with it as far as they are large.
+//! Snapshots of the allocator, from which the status and metrics are built. They share the large parts with it.
 //!
-//! The allocator makes one in a moment; looking at every entry of the ring is left to whoever reads
-//! it.
+//! Taking a snapshot is cheap. The reader does the work of going through the ring's entries.
 
 mod shortage;
 
@@ -60,7 +59,7 @@ pub struct IpamCounts {
     pub unconfirmed: usize,
     /// Addresses of running containers whose range was taken over.
     pub displaced: usize,
-    /// To be counted by who reads it.
+    /// The ring and the reachable peers, from which the reader computes the remaining counts.
     pub shares: Shares,
 }
 
@@ -75,7 +74,7 @@ pub struct Shares {
 /// What peers own that cannot be reached.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Unreachable {
-    /// How many peers that are.
+    /// The number of unreachable owners.
     pub peers: usize,
     /// How many addresses they own.
     pub addresses: u64,
@@ -92,7 +91,7 @@ impl Shares {
         &self.known
     }
 
-    /// What those own that cannot be reached.
+    /// Counts the unreachable owners and their addresses.
     pub fn unreachable(&self) -> Unreachable {
         let owned = self.owned().into_iter();
         let lost = owned.filter(|(peer, _)| !self.known.contains(peer));
@@ -110,7 +109,7 @@ impl Shares {
         owned
     }
 
-    fn is_somebody_here(&self) -> bool {
+    fn has_reachable_owner(&self) -> bool {
         let mut entries = self.ring.entries().iter();
         entries.any(|entry| self.known.contains(&entry.peer))
     }
@@ -150,7 +149,7 @@ impl IpamSnapshot {
 
     fn phase(&self) -> Phase {
         if !self.shares.ring.is_empty() {
-            return if !self.shares.is_somebody_here() {
+            return if !self.shares.has_reachable_owner() {
                 Phase::OwnersUnreachable
             } else if !self.pending_allocates.is_empty() {
                 Phase::AwaitingSpace

@@ -19,7 +19,7 @@ pub struct Space {
     owned: Intervals,
     /// Invariant: part of `owned`.
     free: Intervals,
-    /// Where nothing may be given out or away, owned or not.
+    /// The ranges from which nothing may be allocated or donated, whether we own them or not.
     blocked: Intervals,
 }
 
@@ -169,8 +169,8 @@ impl Space {
         self.owned.total() - self.free.total()
     }
 
-    /// Panics unless we own exactly these ranges, in any order and touching or not, and the books
-    /// agree.
+    /// Panics unless we own exactly these ranges, and the sets of owned and free addresses are consistent. The ranges
+    /// may be in any order, and may be adjacent.
     pub fn assert_matches(&self, ranges: &[Range]) {
         let mut expected = Intervals::default();
         for &range in ranges {

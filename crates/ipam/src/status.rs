@@ -12,7 +12,7 @@ use crate::ring::GENERATION;
 /// A copy of the state, for status, report and metrics.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct IpamStatus {
-    /// How far it is.
+    /// The phase of the allocator.
     pub phase: Phase,
     /// Everything that is managed.
     pub universe: Subnet,
@@ -34,13 +34,14 @@ pub struct IpamStatus {
     pub contested: Vec<ContestStatus>,
     /// Ranges a ring gave us that we do not use until their former owner agrees or is gone.
     pub unconfirmed: Vec<Range>,
-    /// Addresses in use here whose range is another's, or perhaps: it was taken over while we were away, or our disk was lost.
+    /// Addresses in use here whose range belongs, or may belong, to another peer: it was taken over while we were
+    /// unreachable, or our disk was lost.
     pub displaced: Vec<DisplacedStatus>,
     /// Peers whose ring cannot be merged with ours at all, and why: other seeds, another range.
     pub refused: Vec<(Peer, String)>,
-    /// Likewise, the Weave Net peers that have closed their connection for that reason, and are expected to call again.
+    /// Like `refused`, for Weave Net peers that closed their connection over the conflict and are expected to redial.
     pub refused_earlier: Vec<(Peer, String)>,
-    /// Peers that got half of everything within a minute, by asking, and have it still.
+    /// Peers that were donated half of the allocation range within a minute, and still own that much.
     pub hoarders: Vec<OwnerStatus>,
     /// The subnets in which this peer cannot get an address.
     pub shortages: Vec<Shortage>,
@@ -101,8 +102,8 @@ pub struct EntryStatus {
 }
 
 impl EntryStatus {
-    /// How often the range was taken over, or begun anew by who had lost its disk, or more: the greater number is
-    /// the newer word.
+    /// Returns the entry's generation. It rises, by one or more, whenever the range is taken over or is renewed by an
+    /// owner that lost its disk. The greater generation is the newer one.
     pub const fn generation(&self) -> u32 {
         self.version / GENERATION
     }

@@ -97,8 +97,8 @@ impl Ipam {
             return held;
         }
 
-        // A container keeps the address it uses while its new owner is asked for it; one that is
-        // known to clash is given another.
+        // If another peer now owns the container's address, the container keeps it while we ask that peer for it. If
+        // the address is known to be in use there too, the container is allocated a new one.
         self.displaced.settle(&allocation.ident, range)
     }
 
@@ -141,8 +141,9 @@ impl Ipam {
 
         let is_responsive = |donor: &&PeerName| !self.donors.was_silent(**donor);
         // A peer whose ring we have received can be asked at once.
-        let is_ready =
-            |donor: &&PeerName| is_responsive(donor) && !self.disputes.may_surprise(**donor);
+        let is_ready = |donor: &&PeerName| {
+            is_responsive(donor) && !self.disputes.may_report_old_donation(**donor)
+        };
         let preferred = donors
             .iter()
             .find(is_ready)
@@ -170,8 +171,9 @@ impl Ipam {
         });
     }
 
-    /// Picks a part of the range that only the donor owns, so that the free addresses that we hold back do not count
-    /// against us. A Weave Net peer on the route does not relay the message that says we hold them back.
+    /// Picks a part of the range that only the donor owns. A donor ignores a peer that seems to have enough free
+    /// addresses in the requested range, and ours count even while we may not use them. We send a notice that says
+    /// so, but a Weave Net peer on the route does not relay it. In the donor's own part we have no free addresses.
     fn part_owned_by(&mut self, donor: PeerName, range: Range) -> Option<Range> {
         debug!(%donor, "asking for a part of the donor's own");
         let owned = self.ring.owned_ranges(donor).into_iter();
@@ -182,7 +184,7 @@ impl Ipam {
     /// Asks a donor for its ring if we need that before we ask for space, and returns whether we do. Without the ring,
     /// a donation from before our disk was lost could not be told from a new one.
     pub(super) fn asks_for_ring(&mut self, donor: PeerName, range: Range, now: Instant) -> bool {
-        let has_to = self.disputes.may_surprise(donor);
+        let has_to = self.disputes.may_report_old_donation(donor);
         if has_to {
             debug!(%donor, "asking for a ring before space");
             self.donors.question(donor, range, now);

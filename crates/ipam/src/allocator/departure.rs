@@ -26,7 +26,7 @@ impl Ipam {
     }
 
     /// Releases the addresses of containers that have been dead too long.
-    pub(super) fn bury_dead(&mut self, now: Instant) {
+    pub(super) fn release_dead_containers(&mut self, now: Instant) {
         for ident in self.holdings.long_dead(now) {
             info!(ident, "releasing addresses of a dead container");
             self.release(&ident);
@@ -170,7 +170,7 @@ impl Ipam {
 
         let most = (HELD_MAX / taken.len().max(1)).max(near.len());
         for witness in near.into_iter().chain(far).take(most) {
-            self.disputes.await_word(witness, taken);
+            self.disputes.await_confirmation(witness, taken);
         }
 
         self.ask_about_disputes();

@@ -10,7 +10,7 @@ use wire::{Ipv4Cidr, Range};
 /// After which time a clash is looked at again.
 const CLASH_RETRY: Duration = Duration::from_secs(60);
 
-/// One of them.
+/// An address that is in use on this host, in a range that we are not known to own.
 #[derive(Debug, Clone)]
 pub(super) struct Lost {
     pub(super) ident: String,
@@ -48,18 +48,19 @@ impl Displaced {
         );
     }
 
-    /// All of them.
+    /// Iterates over all displaced addresses.
     pub(super) fn iter(&self) -> impl Iterator<Item = &Lost> {
         self.lost.values()
     }
 
-    /// Those whose new owner may be asked now.
+    /// Returns the displaced addresses whose new owner may be asked for them now.
     pub(super) fn due(&self, now: Instant) -> impl Iterator<Item = &Lost> {
         let is_due = move |lost: &&Lost| lost.retry_at.is_none_or(|at| now >= at);
         self.lost.values().filter(is_due)
     }
 
-    /// The new owner of an address says what it clashes with. Returns it if that is news.
+    /// Records that the new owner refused to donate an address, with the reason. Returns the entry if the reason is
+    /// new.
     pub(super) fn clash(&mut self, address: Ipv4Addr, text: &str, now: Instant) -> Option<&Lost> {
         let lost = self.lost.get_mut(&address)?;
         lost.retry_at = Some(now + CLASH_RETRY);
@@ -75,20 +76,21 @@ impl Displaced {
         self.lost.get(&address).map(|lost| lost.ident.as_str())
     }
 
-    /// Containers that use something.
+    /// Returns the containers that use a displaced address.
     pub(super) fn containers(&self) -> Vec<String> {
         let containers = self.lost.values().filter(|lost| lost.is_container);
         containers.map(|lost| lost.ident.clone()).collect()
     }
 
-    /// The addresses somebody goes on to use: they are not known to clash.
+    /// Returns the displaced addresses of `ident` that are not known to be in use on another host too.
     pub(super) fn kept(&self, ident: &str) -> impl Iterator<Item = Ipv4Cidr> {
         let lost = self.lost.values();
         let kept = lost.filter(move |lost| lost.ident == ident && lost.clash.is_none());
         kept.map(|lost| lost.cidr)
     }
 
-    /// The address somebody goes on to use in a range; if all clash they are dropped instead.
+    /// Returns a displaced address in `range` that `ident` may keep. If all of its addresses there are also in use on
+    /// another host, removes them and returns `None`.
     pub(super) fn settle(&mut self, ident: &str, range: Range) -> Option<Ipv4Cidr> {
         let is_there = |lost: &&Lost| range.contains(lost.cidr.address().to_bits());
         let of_ident = self.lost.values().filter(|lost| lost.ident == ident);
@@ -115,7 +117,7 @@ impl Displaced {
         lost.is_some()
     }
 
-    /// Removes everything somebody uses; returns whether that was something.
+    /// Removes all displaced addresses of `ident`, and returns whether it had any.
     pub(super) fn remove_ident(&mut self, ident: &str) -> bool {
         let of_ident = self.lost.values().filter(|lost| lost.ident == ident);
         let addresses: Vec<Ipv4Addr> = of_ident.map(|lost| lost.cidr.address()).collect();
@@ -135,7 +137,7 @@ impl Displaced {
         changed.map(|cidr| (cidr, state(cidr))).collect()
     }
 
-    /// How many addresses that are.
+    /// Returns the number of displaced addresses.
     pub(super) fn len(&self) -> usize {
         self.lost.len()
     }

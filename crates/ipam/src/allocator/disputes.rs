@@ -26,22 +26,25 @@ const RETURNS_MAX: u32 = 3;
 /// How long a former owner must be absent before we stop expecting it to object.
 const ABANDONED: Duration = Duration::from_secs(30);
 
-/// What one peer disputes.
+/// The ranges that one peer's ring contests.
 #[derive(Debug, Clone, Default)]
 struct Told {
+    /// The first [`SHOWN_MAX`] contests, for the status.
     shown: Vec<Contest>,
+    /// All contested ranges, merged.
     ranges: Vec<Range>,
+    /// The contested ranges in which the peer's entry wins over ours, merged.
     lost: Vec<Range>,
-    /// Rounds in which it could have been asked for its ring.
+    /// The number of ticks for which the contested ranges have been the same.
     rounds: u32,
 }
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Disputes {
     contests: BTreeMap<PeerName, Told>,
-    /// Ranges with their former owner.
+    /// The fenced ranges, each with the peer that must confirm it before we use it, usually the former owner.
     pub(super) fence: Vec<(Range, PeerName)>,
-    /// Since when former owners are out of reach, of those in the fence.
+    /// When each former owner in `fence` became unreachable.
     absent: BTreeMap<PeerName, Instant>,
     /// The ranges that we took over since we started, or that were assigned to us after our disk was lost. Another peer
     /// may have a better claim, and then we yield.
@@ -155,7 +158,7 @@ impl Disputes {
     }
 
     /// Whether a peer may still say that something is ours which it gave us before our disk was lost.
-    pub(super) fn may_surprise(&self, peer: PeerName) -> bool {
+    pub(super) fn may_report_old_donation(&self, peer: PeerName) -> bool {
         let heard = self.heard.as_ref();
         heard.is_some_and(|heard| !heard.contains(&peer))
     }
@@ -173,7 +176,7 @@ impl Disputes {
         is_new
     }
 
-    /// Replaces what one peer disputes; returns whether that is new.
+    /// Replaces the contests of one peer, and returns whether its contested ranges changed.
     pub(super) fn tell(&mut self, teller: PeerName, contests: Vec<Contest>) -> bool {
         self.refused.remove(&teller);
         if contests.is_empty() {
@@ -206,7 +209,7 @@ impl Disputes {
         is_new
     }
 
-    /// Notes that a peer has no ring: it will take ours.
+    /// Records that a peer has no ring. It will adopt ours, so an earlier conflict of seeds is over.
     pub(super) fn has_no_ring(&mut self, teller: PeerName) {
         let refused = self.refused.get(&teller);
         if matches!(refused, Some(RingError::DifferentSeeds { .. })) {
@@ -222,7 +225,8 @@ impl Disputes {
         }
     }
 
-    /// Forgets the disputes of unreachable peers, and returns whether any contest ended.
+    /// Forgets the contests, rejected rings and possible rivalry of unreachable peers, and returns whether any contest
+    /// ended. Fences stay.
     pub(super) fn forget_others(&mut self, known: &BTreeSet<PeerName>) -> bool {
         let before = self.contests.len();
         self.contests.retain(|teller, _| known.contains(teller));
@@ -240,8 +244,9 @@ impl Disputes {
         before != self.contests.len()
     }
 
-    /// Opens the fence where the former owner owns nothing any more and has been out of reach for long;
-    /// returns whether there was any. Not at once: links flap, and after our start nobody is in reach yet.
+    /// Removes the fenced ranges whose former owner owns nothing and has been unreachable for [`ABANDONED`], and
+    /// returns whether there were any. The delay is needed because links flap, and because no peer is reachable right
+    /// after we start.
     pub(super) fn open_abandoned(
         &mut self,
         known: &BTreeSet<PeerName>,
@@ -318,7 +323,7 @@ impl Disputes {
     }
 
     /// Fences these ranges until the witness confirms them, and restarts asking it.
-    pub(super) fn await_word(&mut self, witness: PeerName, ranges: &[Range]) {
+    pub(super) fn await_confirmation(&mut self, witness: PeerName, ranges: &[Range]) {
         let held = ranges.iter().map(|range| (*range, witness));
         self.fence.extend(held);
         self.asked.remove(&witness);
@@ -326,7 +331,7 @@ impl Disputes {
 
     /// Restarts the timeout of awaited peers that have become reachable, as they could not answer before. This is
     /// limited, so that a flapping peer is not awaited for ever.
-    pub(super) fn be_patient_with(&mut self, newcomers: &[PeerName]) {
+    pub(super) fn restart_timeouts_of(&mut self, newcomers: &[PeerName]) {
         for newcomer in newcomers {
             let Some(rounds) = self.asked.get_mut(newcomer) else {
                 continue;
@@ -359,7 +364,7 @@ impl Disputes {
             unasked.retain(|range| !overlaps_any(&awaited, *range));
             if !unasked.is_empty() {
                 tracing::debug!("who comes into reach is awaited too");
-                self.await_word(newcomer, &unasked);
+                self.await_confirmation(newcomer, &unasked);
             }
         }
     }
@@ -420,7 +425,7 @@ impl Disputes {
         fence.any(|(fenced, owner)| *owner == former && fenced.overlaps(range))
     }
 
-    /// Cuts what `opened` says out of the fence.
+    /// Removes from each fenced range the part that `opened` returns for it. Returns whether anything was removed.
     fn open_where(&mut self, opened: impl Fn(Range, PeerName) -> Option<Range>) -> bool {
         let mut any = false;
         let mut rest = Vec::with_capacity(self.fence.len());
@@ -436,7 +441,7 @@ impl Disputes {
         any
     }
 
-    /// What is contested, by teller.
+    /// Lists the contested ranges, each with the peer whose ring contests it.
     pub(super) fn contested(&self) -> Vec<ContestStatus> {
         let told = self.contests.iter();
         told.flat_map(|(&teller, told)| {

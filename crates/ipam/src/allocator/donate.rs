@@ -21,27 +21,27 @@ impl Ipam {
     }
 
     /// Decides a peer's pending requests, now that its ring shows how much it has free.
-    pub(super) fn donate_to_teller(&mut self, to: PeerName, now: Instant) {
-        let ranges = self.askers.take_questioned(to);
+    pub(super) fn donate_to_ring_sender(&mut self, to: PeerName, now: Instant) {
+        let ranges = self.askers.take_awaiting_ring(to);
         self.consider(to, &ranges, true, now);
     }
 
     /// Handles a peer's notice that it may not use its free addresses in a range. They are then no reason to refuse its
     /// requests for that range.
-    pub(super) fn donate_to_holder(&mut self, to: PeerName, range: Range, now: Instant) {
+    pub(super) fn handle_held_back_notice(&mut self, to: PeerName, range: Range, now: Instant) {
         self.askers.holds(to, range, now);
-        self.donate_to_teller(to, now);
+        self.donate_to_ring_sender(to, now);
     }
 
     /// Answers requests that waited long enough.
-    pub(super) fn donate_late(&mut self, now: Instant) {
-        for (to, was_questioned, ranges) in self.askers.take_due(now) {
-            self.consider(to, &ranges, was_questioned, now);
+    pub(super) fn answer_due_space_requests(&mut self, now: Instant) {
+        for (to, was_asked_for_ring, ranges) in self.askers.take_due(now) {
+            self.consider(to, &ranges, was_asked_for_ring, now);
         }
     }
 
     /// Answers requests of one peer with one donation, as far as it has room for them.
-    fn consider(&mut self, to: PeerName, ranges: &[Range], was_questioned: bool, now: Instant) {
+    fn consider(&mut self, to: PeerName, ranges: &[Range], was_asked_for_ring: bool, now: Instant) {
         if self.ring.is_empty() {
             return debug!(%to, "no ring to give from yet");
         }
@@ -62,9 +62,10 @@ impl Ipam {
         let mut is_answered = false;
         for &range in ranges {
             if self.has_enough(to, range) && !self.askers.is_held(to, range, now) {
-                // A denial would end claims of a Weave Net peer that others may grant; it asks somebody else anyway.
-                is_answered |= was_questioned;
-                if !was_questioned {
+                // Send no denial: it would fail claims of a Weave Net peer that another peer may still grant. Without
+                // an answer, the requester asks another peer anyway.
+                is_answered |= was_asked_for_ring;
+                if !was_asked_for_ring {
                     self.question(to, range, now);
                 }
                 continue;

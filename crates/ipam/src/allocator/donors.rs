@@ -17,6 +17,7 @@ const SILENCE: Duration = Duration::from_secs(5);
 /// Most requests remembered.
 const ASKS_MAX: usize = 4096;
 
+/// A request that we sent to a possible donor.
 #[derive(Debug, Clone, Copy)]
 struct Ask {
     to: PeerName,
@@ -26,7 +27,7 @@ struct Ask {
     at: Instant,
     /// Whether the answer is still awaited.
     is_open: bool,
-    /// Whether it was asked for its ring only.
+    /// Whether we asked only for the peer's ring, not yet for space.
     is_question: bool,
 }
 
@@ -125,12 +126,12 @@ impl Donors {
         self.silent.contains_key(&peer)
     }
 
-    /// Whether somebody neither gave nor denied lately.
+    /// Whether any peer recently left a request for space unanswered.
     pub(super) fn was_any_silent(&self) -> bool {
         !self.silent.is_empty()
     }
 
-    /// Everybody may be asked again.
+    /// Forgets all denials and timeouts, so that every peer may be asked again.
     pub(super) fn forgive(&mut self) {
         self.denials.clear();
         self.silent.clear();

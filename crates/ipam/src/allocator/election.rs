@@ -1,4 +1,4 @@
-//! The election of those who get the first shares of a ring, as far as we know and take part in it.
+//! Our state in the Paxos election of the seed peers, among which the first ring is divided.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use wire::ipam::{NodeClaims, NodeId};
 use super::store::SavedElection;
 use crate::paxos::Paxos;
 
-/// The election of those who get the first shares.
+/// The election of the seed peers.
 #[derive(Debug, Clone)]
 pub(super) struct Election {
-    /// Tells us from what we were before a restart that forgot our promises.
+    /// Our id in the election. It distinguishes us from an earlier run of this peer whose promises were not stored.
     pub(super) uid: u64,
     /// How many addresses we were told to connect to.
     pub(super) targets: usize,
     /// Our votes, once there is something to vote on. Never that of an observer.
     pub(super) paxos: Option<Paxos>,
-    /// Whether somebody here needs a ring.
+    /// Whether a local request needs a ring.
     pub(super) is_awaiting: bool,
     /// Whether the quorum is settled: it must not change once we proposed.
     pub(super) is_quorum_fixed: bool,
@@ -58,13 +58,13 @@ impl Election {
         paxos.map_or_else(BTreeMap::new, |paxos| paxos.gossip_state().clone())
     }
 
-    /// There is a ring.
+    /// Ends the election, because a ring exists.
     pub(super) fn close(&mut self) {
         self.paxos = None;
         self.is_awaiting = false;
     }
 
-    /// Nodes heard of, and votes needed; 0 until that is settled.
+    /// Returns the number of known nodes and the quorum. The quorum is 0 until it is fixed.
     pub(super) fn census(&self) -> (usize, usize) {
         let paxos = self.paxos.as_ref();
         let quorum = |paxos: &Paxos| {

@@ -28,8 +28,8 @@ impl Ipam {
             .collect()
     }
 
-    /// What a status is made of, by whoever wants one. The ring and the names are shared, so it
-    /// costs little even if there are thousands of entries.
+    /// Returns the data from which the caller can build a status. The ring and the nicknames are shared, not copied,
+    /// so this is cheap even with thousands of entries.
     pub fn snapshot(&self) -> IpamSnapshot {
         let (known_nodes, quorum) = self.election.census();
         let election = ElectionStatus {
@@ -184,8 +184,8 @@ impl Ipam {
         Share { peer, addresses }
     }
 
-    /// By owner, how many addresses of a range it has and how many it reports free. What an entry
-    /// that is partly inside reports is taken to be inside as far as it fits.
+    /// Returns, for each owner, how many addresses of `wanted` it owns and how many of those are free. For another
+    /// peer's entry that is only partly inside `wanted`, the free count is a lower bound.
     pub(super) fn free_by_owner(&self, wanted: Range) -> BTreeMap<PeerName, Part> {
         let entries = self.ring.entries();
         let last = entries.last().map_or(0, |entry| entry.free);

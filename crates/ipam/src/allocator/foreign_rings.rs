@@ -1,7 +1,8 @@
-//! Peers of the mesh whose ring is none of ours: it was divided among others, or is of another range.
+//! Handles peers whose ring is incompatible with ours: it has other seed peers, or covers another allocation range.
 //!
-//! A ring tells its range, but there is none before somebody needs an address, and who refuses ours has
-//! none to tell. So Wefts also say what they manage to their neighbours ([`Said::Manages`]).
+//! A ring shows its allocation range. But no ring exists before the first address is needed, and a peer that rejects
+//! our ring has none to send. So Weft peers also announce their allocation range to their neighbours
+//! ([`Said::Manages`]).
 
 use wire::{PeerName, Range};
 
@@ -39,23 +40,23 @@ impl Ipam {
         Ok(())
     }
 
-    /// The ring of a peer is none of ours. Said once.
+    /// Records that a peer's ring is incompatible with ours, and logs that once.
     pub(super) fn refuse_ring(&mut self, teller: PeerName, error: RingError) {
         let text = error.describe(|peer| self.nickname(peer).to_owned());
-        // What is kept of a peer goes when it goes.
+        // Record only reachable peers, because the record is removed when the peer becomes unreachable.
         if self.mesh.known.contains(&teller) && self.disputes.refuse(teller, error) {
             let peer = teller;
             let teller = self.label(teller);
             self.warn(format_args!(
                 "rejected the address ring of {teller}: {text}"
             ));
-            // It has no part in ours, so nobody awaits its word.
+            // The peer takes no part in our ring, so stop waiting for it to confirm ranges.
             self.disputes.removed(peer);
             self.after_blocking_changed();
         }
     }
 
-    /// Why nobody here is served, if it is because one of these peers manages another range.
+    /// Returns the refusal for local requests if a peer selected by `among` has a different allocation range.
     pub(super) fn other_range(&self, among: impl Fn(PeerName) -> bool) -> Option<Refusal> {
         let mut refused = self.disputes.refused().iter();
         refused.find_map(|(&peer, error)| {

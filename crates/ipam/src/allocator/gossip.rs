@@ -42,7 +42,7 @@ impl Ipam {
             paxos: (!has_ring && self.is_elector()).then(votes),
             ring: has_ring.then(|| self.ring.to_wire()),
             used: if has_ring {
-                self.used_of_others()
+                self.used_in_foreign_ranges()
             } else {
                 Vec::new()
             },
@@ -100,7 +100,7 @@ impl Ipam {
                 self.refuse_ring(teller, error);
             }
             if theirs.peer == teller {
-                self.donate_to_teller(teller, now);
+                self.donate_to_ring_sender(teller, now);
             }
         } else if !self.ring.is_empty() {
             // Periodic gossip does not say who needs the ring.
@@ -176,7 +176,7 @@ impl Ipam {
     }
 
     /// Sends our ring to the peers that are owed it and have become reachable.
-    fn settle_owed(&mut self) {
+    fn send_owed_rings(&mut self) {
         let owed = std::mem::take(&mut self.mesh.owed);
         for to in owed {
             if !self.mesh.known.contains(&to) {
@@ -267,7 +267,7 @@ impl Ipam {
 
             // Reserve the sender's addresses before this ring ends a contest or opens a fence.
             let kept = self.occupants.len();
-            self.keep_for_user(teller, used);
+            self.reserve_for_remote_user(teller, used);
             if self.occupants.len() > kept {
                 debug!(%teller, "a ring names held addresses that its teller uses");
             }
@@ -282,7 +282,7 @@ impl Ipam {
         self.hear_consent(teller, theirs);
         // This comes last because sending our ring reports free counts, which must not happen for entries that the
         // received ring has just frozen.
-        self.hasten_settling(unaware, has_overruled);
+        self.announce_unheard_cuts(unaware, has_overruled);
         if self.disputes.remembers_nothing() {
             self.may_ask_for_space(teller);
         }
@@ -475,7 +475,9 @@ impl Ipam {
         now: Instant,
     ) {
         let is_given = |gain: &&Gain| {
-            let from = gain.from.filter(|from| !self.disputes.may_surprise(*from));
+            let from = gain
+                .from
+                .filter(|from| !self.disputes.may_report_old_donation(*from));
             from.is_some_and(|from| from == teller || self.donors.answers(from, gain.range, now))
         };
         let strange = merged.gained.iter().filter(|gain| !is_given(gain));
@@ -583,10 +585,10 @@ impl Ipam {
         }
 
         if !new.is_empty() {
-            self.disputes.be_patient_with(&new);
+            self.disputes.restart_timeouts_of(&new);
             self.disputes.await_newcomers(&new, &self.ring);
             self.ask_possible_rivals(&new);
-            self.settle_owed();
+            self.send_owed_rings();
             self.donors.forgive();
             for claim in &mut self.queues.claims {
                 claim.request.asked = None;

@@ -52,7 +52,7 @@ impl Holdings {
         self.flag(ident, is_container);
     }
 
-    /// Notes that a holder is a container. Nothing makes it none again.
+    /// Marks an identifier as a container if `is_container` is set. The mark is never cleared.
     pub(super) fn flag(&mut self, ident: &str, is_container: bool) {
         let Some(held) = self.by_ident.get_mut(ident) else {
             return;
@@ -128,7 +128,7 @@ impl Holdings {
             .expect("both maps hold it")
     }
 
-    /// Everybody, by identifier.
+    /// Lists all identifiers with their addresses, sorted by identifier.
     pub(super) fn list(&self) -> Vec<Holding> {
         let held = self.by_ident.iter();
         held.map(|(ident, held)| Holding {
@@ -145,7 +145,7 @@ impl Holdings {
         held.map(|(ident, _)| ident.clone()).collect()
     }
 
-    /// Notes that a container died. False if it is none or holds nothing.
+    /// Records that a container died. Returns false if `ident` is not a container or has no address.
     pub(super) fn mark_dead(&mut self, ident: &str, now: Instant) -> bool {
         let is_container = self.is_container(ident);
         if is_container {
@@ -154,7 +154,7 @@ impl Holdings {
         is_container
     }
 
-    /// Notes that somebody lives.
+    /// Clears the record that a container died.
     pub(super) fn mark_alive(&mut self, ident: &str) {
         self.dead.remove(ident);
     }
@@ -164,7 +164,7 @@ impl Holdings {
         self.dead.contains_key(ident)
     }
 
-    /// Whether anybody is dead.
+    /// Whether any dead container still has addresses.
     pub(super) fn has_dead(&self) -> bool {
         !self.dead.is_empty()
     }

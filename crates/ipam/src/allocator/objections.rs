@@ -26,14 +26,16 @@ const RANGES_MAX: usize = USED_MAX;
 struct Objection {
     /// Ascending.
     ranges: Vec<Range>,
-    /// Whether its peer owned nothing by our ring.
+    /// Whether the objector owned nothing in our ring. It then gets the ranges as soon as they are no longer held
+    /// back.
     stands: bool,
-    /// Whether it is of the first generation, and so may come from a Weave Net peer. Such a peer closes a link on which
-    /// it receives our ring, and is therefore heard only seldom.
-    may_be_seldom: bool,
-    /// The consecutive rounds in which it was made and answered with our ring. If `may_be_seldom`, all rounds since the
+    /// Whether the objector's entries are of generation 0, so that it may be a Weave Net peer. Such a peer closes a
+    /// link on which it receives our ring, so its objection arrives only seldom.
+    may_be_weave_net: bool,
+    /// The consecutive rounds in which it was made and answered with our ring. If `may_be_weave_net`, all rounds since the
     /// first.
     rounds: u32,
+    /// Whether the objection was received since the last tick.
     is_of_this_round: bool,
 }
 
@@ -43,11 +45,11 @@ struct Objection {
 pub(super) struct Objections(BTreeMap<PeerName, Objection>);
 
 impl Objections {
-    /// Counts a tick. Two objections with a silent round between them do not count as insisting.
+    /// Counts a tick. Unless an objection `may_be_weave_net`, a silent round resets its count.
     pub(super) fn next_round(&mut self) {
         for objection in self.0.values_mut() {
             let was_made = std::mem::take(&mut objection.is_of_this_round);
-            let counts = was_made || objection.may_be_seldom;
+            let counts = was_made || objection.may_be_weave_net;
             objection.rounds = if counts {
                 objection.rounds.saturating_add(1)
             } else {
@@ -112,7 +114,7 @@ impl Ipam {
             objection.ranges = ranges;
             objection.rounds = 0;
         }
-        objection.may_be_seldom = is_first;
+        objection.may_be_weave_net = is_first;
         objection.stands = !self.ring.owners().contains(&former);
 
         let insists = objection.rounds > ASKED_MAX;

@@ -1,4 +1,4 @@
-//! What Wefts tell each other about ranges on [`crate::WEFT_CHANNEL`], beside their votes:
+//! The notices about ranges that Weft peers send on [`crate::WEFT_CHANNEL`], which also carries their votes:
 //!
 //! ```text
 //! version 1 | kind 1 | first address 4 | the one behind the last 4
@@ -11,7 +11,7 @@ use wire::Range;
 /// Version of the format.
 const VERSION: u8 = 1;
 
-/// What is said about a range.
+/// A notice from a Weft peer about a range.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Said {
     /// The sender manages exactly this range.

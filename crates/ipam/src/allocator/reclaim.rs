@@ -1,14 +1,15 @@
 //! Ranges of peers that are gone for good, taken back by vote (`--reclaim-after`).
 //!
-//! An owner the mesh has not reached for the time configured is a *victim*. The first by name of those in reach calls a
-//! ballot on who shall be its heir: one decree of Paxos per victim. A peer promises and accepts only if it, too, has
-//! missed the victim for that long, not counting time in which it was cut off itself, and makes that durable before it
-//! says so. A ballot counts when **every** peer in reach has answered yes, and they are more than half of those who
-//! owned something or had been in reach lately when the victim went. So two parts of a cluster that count the same
-//! peers never both decide, and nobody decides while a peer is in reach that does not vote, as no Weave Net peer does.
-//! The heir then does what `rmpeer` does.
+//! An owner that has been unreachable for the configured time is a *victim*. The reachable peer with the lowest name
+//! starts a ballot on the *heir*, the peer that gets the victim's ranges. There is one Paxos decree per victim. A
+//! peer promises and accepts only if the victim has been unreachable for that long in its own view too, not counting
+//! time in which it was partitioned itself. It stores its vote before it sends it. A ballot succeeds when **every**
+//! reachable peer has voted yes, and those peers are a majority of the members: the peers that owned a range or had
+//! recently been reachable when the victim disappeared. So two partitions that count the same members never both
+//! decide. And nothing is decided while a peer that does not vote, such as a Weave Net peer, is reachable. The heir
+//! then does what `rmpeer` does.
 //!
-//! What no vote can know is what containers of a victim that is cut off, not dead, go on using.
+//! A victim may be partitioned rather than dead. No vote can tell which addresses its containers still use.
 
 mod message;
 mod unreachable_owners;
@@ -178,9 +179,9 @@ impl Ipam {
         }
         match Said::decode(payload) {
             Some(Said::Manages(range)) => self.hear_range(from, range),
-            Some(Said::Holds(range)) => self.donate_to_holder(from, range, now),
+            Some(Said::Holds(range)) => self.handle_held_back_notice(from, range, now),
             Some(Said::Uses(_)) if self.disputes.refused().contains_key(&from) => {}
-            Some(Said::Uses(range)) => self.keep_for_user(from, &[range.start]),
+            Some(Said::Uses(range)) => self.reserve_for_remote_user(from, &[range.start]),
             None => match Message::decode(payload) {
                 Some(message) => self.receive_vote(from, message, now),
                 None => debug!(%from, "cannot read a vote"),

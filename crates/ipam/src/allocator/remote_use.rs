@@ -19,7 +19,7 @@ const KEPT_MAX: usize = 4 * USED_MAX;
 
 impl Ipam {
     /// Returns the addresses that we use in other peers' ranges, so that their owners can reserve them.
-    pub(super) fn used_of_others(&self) -> Vec<u32> {
+    pub(super) fn used_in_foreign_ranges(&self) -> Vec<u32> {
         if self.event.is_leaving {
             return Vec::new();
         }
@@ -29,7 +29,7 @@ impl Ipam {
 
     /// Reserves the addresses that a peer reports as in use. If two peers report the same one, they already conflict,
     /// and the first wins.
-    pub(super) fn keep_for_user(&mut self, user: PeerName, addresses: &[u32]) {
+    pub(super) fn reserve_for_remote_user(&mut self, user: PeerName, addresses: &[u32]) {
         if addresses.is_empty() {
             return;
         }
@@ -52,7 +52,7 @@ impl Ipam {
 
     /// Donates reserved addresses that are no longer held back to their users, reachable or not. This must run before
     /// any allocation or other donation.
-    pub(super) fn give_to_users(&mut self) {
+    pub(super) fn donate_to_remote_users(&mut self) {
         if self.event.namesake.is_some() {
             return;
         }

@@ -40,23 +40,23 @@ pub(super) struct Askers {
     askers: BTreeMap<PeerName, Asker>,
     /// Single addresses that were asked for while they were held back: by whom, and when last.
     claims: BTreeMap<u32, (PeerName, Instant)>,
-    /// They got half of everything within a minute.
+    /// The peers that received half of the allocation range within a minute.
     pub(super) hoarders: BTreeSet<PeerName>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct Asker {
-    /// In the order they came.
+    /// The ranges of the peer's waiting requests, in order of arrival.
     waiting: Vec<Range>,
     /// The latest time at which the waiting requests are reconsidered.
     due: Option<Instant>,
-    /// When it was asked what it has, if it did not answer yet.
+    /// When we asked the peer for its ring, if it has not answered yet.
     questioned: Option<Instant>,
     /// When it last got a donation.
     given_at: Option<Instant>,
     /// How much of its allowance was used, and when.
     used: Option<(Instant, u64)>,
-    /// Where it may not use what it has free, and when it said so.
+    /// The ranges in which the peer may not use its free addresses, each with the time of its notice.
     held: Vec<(Instant, Range)>,
     /// When it last asked or got something.
     seen: Option<Instant>,
@@ -64,12 +64,12 @@ struct Asker {
     owned: VecDeque<(Instant, u64)>,
 }
 
-/// What one donation may still hold.
+/// The remaining budget of one donation.
 #[derive(Debug)]
 pub(super) struct Donation {
-    /// Addresses of small ranges.
+    /// How many more addresses of small ranges may be donated.
     small: u64,
-    /// A block of a large range.
+    /// Whether a block of a large range may still be donated.
     block: bool,
 }
 
@@ -195,7 +195,7 @@ impl Askers {
     }
 
     /// Takes the requests that waited for a peer's ring, which has now arrived.
-    pub(super) fn take_questioned(&mut self, peer: PeerName) -> Vec<Range> {
+    pub(super) fn take_awaiting_ring(&mut self, peer: PeerName) -> Vec<Range> {
         let Some(asker) = self.askers.get_mut(&peer) else {
             return Vec::new();
         };
@@ -211,8 +211,8 @@ impl Askers {
         let due = askers.filter(|(_, asker)| asker.due.is_some_and(|due| due <= now));
         due.map(|(peer, asker)| {
             let questioned = asker.questioned.take_if(|at| now >= *at + PAUSE);
-            let was_questioned = questioned.is_some();
-            (*peer, was_questioned, asker.take_waiting())
+            let was_asked_for_ring = questioned.is_some();
+            (*peer, was_asked_for_ring, asker.take_waiting())
         })
         .collect()
     }

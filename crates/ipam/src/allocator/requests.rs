@@ -239,7 +239,7 @@ impl Ipam {
     /// within the same event.
     pub(super) fn serve_prior_rights(&mut self) {
         self.recover_owned();
-        self.give_to_users();
+        self.donate_to_remote_users();
         self.give_to_objectors();
     }
 
@@ -291,7 +291,7 @@ impl Ipam {
     }
 
     /// Refuses the requests whose deadline has passed, each with the reason.
-    pub(super) fn give_up_late(&mut self, now: Instant) {
+    pub(super) fn refuse_expired_requests(&mut self, now: Instant) {
         let is_late = |deadline: Option<Instant>| deadline.is_some_and(|at| now >= at);
 
         let primes = std::mem::take(&mut self.queues.primes);

@@ -144,12 +144,12 @@ pub(super) struct Saved {
     pub(super) votes: Option<Vec<u8>>,
 }
 
-/// Why rows are not used although they are whole.
+/// Why intact stored rows are discarded.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Foreign {
-    /// They are those of another peer.
+    /// The rows belong to the peer with this name.
     Peer(String),
-    /// They are about another range.
+    /// The rows are for this other allocation range.
     Range(String),
 }
 
@@ -266,9 +266,9 @@ impl Store {
         }
 
         let mut pairs = self.ring.iter().zip(entries);
-        let is_cut_alike =
+        let has_same_tokens =
             self.ring.len() == entries.len() && pairs.all(|(old, new)| old.token == new.token);
-        if is_cut_alike {
+        if has_same_tokens {
             for (old, new) in self.ring.iter_mut().zip(entries) {
                 if old != new {
                     *old = *new;

@@ -1,10 +1,10 @@
 //! Addresses that are in use here while their range belongs to another peer, or its owner is unknown.
 //!
-//! A peer that was away may find its ranges in other hands: somebody ran `rmpeer`, or they were
-//! reclaimed. The new owner counts our addresses as free. We give the ranges up, and ask the new
-//! owner for each address that is in use here. Until it answers the address is *displaced*; if it
-//! says no, another container has it, and we say which two clash. The same goes for what is found in use
-//! at start, and was forgotten with our disk.
+//! A peer that was unreachable may find that another peer now owns its ranges, through `rmpeer` or a vote to reclaim
+//! them. The new owner counts our addresses as free. We give the ranges up, and ask the new owner for each address
+//! that is in use here. Until it answers, the address is *displaced*. If it refuses, another container has the
+//! address, and we report the conflict. Addresses that are found in use at start, after our disk was lost, are
+//! handled the same way.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -32,7 +32,7 @@ impl Ipam {
         let parts: BTreeSet<Range> = lost
             .filter(|contest| contest.is_taken_over || self.took_over(contest.range))
             .inspect(|contest| debug!(range = %contest.range, "yielding to who took over"))
-            .filter_map(|contest| self.part_with(contest.range.start))
+            .filter_map(|contest| self.segment_containing(contest.range.start))
             .collect();
         if parts.is_empty() {
             return false;
@@ -73,14 +73,15 @@ impl Ipam {
         any
     }
 
-    /// Whether we took over where a range begins. Of two who took over the same, one must yield.
+    /// Whether the start of `range` is in a range that we took over. If two peers took over the same range, one must
+    /// yield.
     fn took_over(&self, range: Range) -> bool {
         let taken = &self.disputes.taken;
         taken.iter().any(|taken| taken.contains(range.start))
     }
 
     /// Returns the segment of our ring that contains this address.
-    fn part_with(&self, address: u32) -> Option<Range> {
+    fn segment_containing(&self, address: u32) -> Option<Range> {
         let mut parts = self.ring.segments().map(|(range, _)| range);
         parts.find(|range| range.contains(address))
     }

@@ -136,7 +136,11 @@ impl Ipam {
 
     /// Sends unheard cuts, and our decision to overrule one, without waiting for periodic gossip. The two peers that
     /// own such a cut may not know of each other.
-    pub(super) fn hasten_settling(&mut self, unaware: BTreeSet<PeerName>, has_overruled: bool) {
+    pub(super) fn announce_unheard_cuts(
+        &mut self,
+        unaware: BTreeSet<PeerName>,
+        has_overruled: bool,
+    ) {
         for owner in unaware.into_iter().take(UNAWARE_MAX) {
             debug!(%owner, "an owner is told of a cut that it never heard of");
             if self.mesh.known.contains(&owner) {

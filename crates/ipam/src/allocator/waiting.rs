@@ -59,7 +59,7 @@ pub(super) struct Claim {
     pub(super) is_recovery: bool,
     /// The owner that was asked in this round.
     pub(super) asked: Option<PeerName>,
-    /// Whether that failed already.
+    /// Whether sending the request to the owner has failed in this round.
     pub(super) has_failed: bool,
     /// In how many rounds the owner could not be asked.
     pub(super) failures: u32,

@@ -4,9 +4,10 @@
 //! [`Contest`]; all other entries are merged. Only a ring that is malformed or belongs to another cluster is an error,
 //! and then nothing is merged.
 //!
-//! Entries of one token are ordered: the higher version wins; of equal versions, which differ only after two peers took
-//! over the same range, the one with more addresses free, then the lower peer name. Weave Net keeps its own entry where
-//! free counts are equal too, and would never settle: so the owner whose entry wins says it again in a new version.
+//! Of two entries with the same token, the higher version wins. Entries with equal versions differ only after two
+//! peers took over the same range; then the one with more free addresses wins, and then the lower peer name. If the
+//! free counts are equal too, Weave Net keeps its own entry and would never converge. So the owner whose entry wins
+//! raises its version.
 
 use std::borrow::Cow;
 use std::cmp::Reverse;
@@ -54,8 +55,9 @@ pub struct Gain {
 /// An entry that was left out.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Contest {
-    /// What we would lose: ours by our ring, and at least one address is in use, here or perhaps at a rival. It reaches from
-    /// the entry's token to the next; where that wraps there is one contest for either part.
+    /// The range that we would lose: our ring assigns it to us, and at least one address is in use, here or perhaps
+    /// at a peer that took it over too. It reaches from the entry's token to the next. An entry that wraps gives two
+    /// contests.
     pub range: Range,
     /// Our peer name.
     pub ours: PeerName,
@@ -63,10 +65,10 @@ pub struct Contest {
     pub theirs: PeerName,
     /// Version of the entry received.
     pub version: u32,
-    /// Whether the entry received beats ours, so that everybody else will believe it. If not, the
-    /// others come round to our view by themselves.
+    /// Whether the received entry beats ours, so that all other peers will adopt it. If not, they adopt ours without
+    /// further action.
     pub is_lost: bool,
-    /// Whether that is so because the range was taken over from us.
+    /// Whether the received entry wins because the range was taken over from us.
     pub is_taken_over: bool,
     /// The description of the conflict, in Weave Net's wording.
     pub text: String,
@@ -80,7 +82,7 @@ impl Ring {
         let contest = |(range, _): (Range, PeerName)| {
             let mine = around(&self.entries, range.start)?;
             let their = around(theirs, range.start)?;
-            (their.peer == rival && self.is_rival_word(range.start, their.version)).then(|| {
+            (their.peer == rival && self.is_rival_version(range.start, their.version)).then(|| {
                 Contest {
                     range,
                     ours: self.us,
@@ -255,11 +257,11 @@ struct Walk<'a, F> {
     entries: Vec<Entry>,
     contests: Vec<Contest>,
     has_overruled: bool,
-    /// Where an entry that comes next ends in the result.
+    /// Where the next entry of the walk ends in the merged ring.
     kept: End,
-    /// Where it ends by the ring received, entries left out included.
+    /// Where the next entry of the walk ends in the received ring, counting the entries that were left out.
     said: End,
-    /// First token of ours that we gave up, and how many.
+    /// For the log: the last token that the walk gave up to another peer, and how many it gave up.
     given_up: Option<(u32, usize)>,
 }
 
@@ -337,7 +339,8 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         std::mem::take(&mut self.entries)
     }
 
-    /// For each of their entries the generation of what it is cut out of, where that is ours.
+    /// Returns, for each received entry, the generation of our entry that it is cut out of, or 0 if that entry is not
+    /// ours.
     fn generations(&self, theirs: &[Entry]) -> Vec<u32> {
         let us = self.ring.us;
         let of_ours = |entry: &Entry| {
@@ -406,7 +409,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
                 theirs.peer,
                 Ipv4Addr::from_bits(theirs.token)
             );
-            // Two may have taken the same over, and each have given a part to somebody.
+            // Two peers may have taken over the same range, and each have donated a part of it.
             let is_taken_over = first_of_generation(theirs.version) > 0;
             self.contest(theirs, (true, is_taken_over), &text);
             self.said = self.end_at(theirs.token);
@@ -523,9 +526,9 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         self.pass(entry.token);
     }
 
-    /// An entry that reports no more free addresses than it has in the result. Its version stays:
-    /// every peer that knows the same tokens clips alike. Entries of others need it too, as one that
-    /// is taken over is not cut where its old owner had cut it unheard.
+    /// Returns the entry with its free count limited to its size in the merged ring. The version stays, because every
+    /// peer that knows the same tokens computes the same limit. Other peers' entries need this too: an entry that was
+    /// taken over does not reflect cuts that its old owner made without the new owner's knowledge.
     fn clipped(&self, entry: Entry) -> Entry {
         let distance = self.ranges(entry.token, self.kept).map(Range::size);
         Entry {

@@ -13,19 +13,20 @@ use crate::rows::RestoreError;
 /// A peer that owns something and is out of reach.
 #[derive(Debug, Clone)]
 pub(super) struct Absence {
-    /// Since when we miss it with more than half of the members in reach: who is cut off cannot tell who is gone.
+    /// Since when the owner has been unreachable while a majority of `members` was reachable. `None` while we are in
+    /// a minority, because we then cannot tell whether the owner is gone or we are partitioned.
     pub(super) since: Option<Instant>,
-    /// How long we did so before we were last cut off.
+    /// The time of absence that was counted before we were last in a minority.
     pub(super) earlier: Duration,
-    /// Who owned something when it went, or had been in reach lately: more than half of them must
-    /// agree.
+    /// The peers that owned a range or had recently been reachable when the owner disappeared. A majority of them
+    /// must agree.
     pub(super) members: BTreeSet<PeerName>,
 }
 
 /// What we promised and accepted about one victim.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Vote {
-    /// How often it was decided about before.
+    /// The number of earlier decisions about this victim.
     pub(super) epoch: u32,
     pub(super) promised: Ballot,
     pub(super) accepted: Option<(Ballot, PeerName)>,
@@ -43,7 +44,7 @@ pub(super) struct Campaign {
     pub(super) accepted: BTreeSet<PeerName>,
 }
 
-/// What is known about all of them, by peer.
+/// The absences, votes and ballots of all unreachable owners.
 #[derive(Debug, Clone, Default)]
 pub(in crate::allocator) struct Victims {
     pub(super) absences: BTreeMap<PeerName, Absence>,
@@ -51,6 +52,7 @@ pub(in crate::allocator) struct Victims {
     pub(super) seen: BTreeMap<PeerName, Instant>,
     pub(super) votes: BTreeMap<PeerName, Vote>,
     pub(super) campaigns: BTreeMap<PeerName, Campaign>,
+    /// Whether `votes` changed since it was last stored.
     pub(super) is_dirty: bool,
 }
 
