@@ -27,10 +27,11 @@ const AUTHORITATIVE: (usize, u8) = (2, 0b100);
 #[derive(Debug)]
 pub struct Responder {
     ttl_secs: u32,
-    /// Whether a name without `one` or `all` gets one address.
+    /// Whether a query without the label `one` or `all` gets a single address instead of all addresses of the name.
     is_single_by_default: bool,
     rng: StdRng,
     reply: Vec<u8>,
+    /// The best-ranked addresses of the queried name.
     selected: Vec<Replica>,
     shuffled: Vec<Ipv4Addr>,
     shuffled_ipv6: Vec<Ipv6Addr>,
@@ -73,21 +74,22 @@ pub enum QueryAction<'a> {
         /// The largest response that the client may be sent, in bytes.
         limit: usize,
     },
-    /// The name may not have arrived yet. Ask again shortly, and in the end call [`Responder::give_up`].
+    /// The name may exist on a host whose names have not arrived yet. Retry shortly, and call [`Responder::give_up`]
+    /// on timeout.
     Wait,
     /// Send nothing. The message is not a query, and answering it could start an endless loop between two servers.
     Ignore,
 }
 
-/// How the names that a client asks for without the domain are read.
+/// How a client's query is resolved if its name lacks our domain.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum Scope {
-    /// A short name is one of the domain.
+    /// A single-label name is looked up in our domain.
     #[default]
     Domain,
     /// The client's scope is not known yet, so such queries wait.
     Unknown,
-    /// Any name is first one of this Compose project, and a short name is nothing else.
+    /// A name is first looked up in this Compose project. A single-label name is looked up nowhere else.
     Project {
         /// The project's name, in lower case.
         name: String,
@@ -139,7 +141,7 @@ impl Responder {
         }
     }
 
-    /// Makes a name without `one` or `all` get one address.
+    /// Sets whether a query without the label `one` or `all` gets a single address.
     #[must_use]
     pub fn with_single_addresses(self, is_single_by_default: bool) -> Self {
         Self {
@@ -274,7 +276,7 @@ impl Responder {
             {
                 return QueryAction::Forward { limit };
             }
-            // `one.com` is somebody's domain, unless a container is called `com`.
+            // `one.com` is a public domain and is forwarded, unless a container is called `com`.
             ZoneLookup::NxDomain if form == Form::WithoutDomain && Labels(below).count() > 1 => {
                 return QueryAction::Forward { limit };
             }

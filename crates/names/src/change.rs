@@ -20,7 +20,7 @@ pub struct AddressRecord {
 }
 
 impl AddressRecord {
-    /// Returns the name for which network policy counts it, in lower case and without the final dot.
+    /// Returns the name under which network policy counts this record, in lower case and without the final dot.
     pub fn policy_name(&self) -> Option<&str> {
         let name = self.hostname.folded().trim_end_matches('.');
         match name.strip_prefix(HELD_LABEL) {
@@ -43,7 +43,7 @@ pub enum ZoneChange {
     /// Keep this live record as the last known address of its name, because its peer is gone or has restarted. It lasts
     /// until it is added again, or [`Outlook::recall`] stops listing its peer.
     Remembered(AddressRecord),
-    /// Replace the outlook.
+    /// Replace the zone's information on which peers' records may be stale or missing.
     Outlook(Box<Outlook>),
 }
 
@@ -57,7 +57,7 @@ impl ZoneChange {
     }
 }
 
-/// How far the records can be relied on.
+/// Which peers' records may be stale or missing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Outlook {
     /// The peers whose names are live, but which frames cannot reach.
@@ -71,7 +71,7 @@ pub struct Outlook {
 /// The response for a name that has only remembered records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Recall {
-    /// Their addresses.
+    /// Respond with the last known addresses.
     Addresses,
     /// A temporary failure, because the addresses may belong to other containers by now.
     Failure,

@@ -1,7 +1,7 @@
 //! The labels `one`, `near` and `all`, by which a client chooses among the addresses of a shared name (docs/dns.md).
 //!
-//! Resolvers such as glibc's sort the addresses of a response, so an order expresses no preference. Only leaving addresses
-//! out does.
+//! Resolvers such as glibc's sort the addresses of a response, so the server cannot express a preference by their
+//! order. It can only leave addresses out.
 
 use crate::key::Labels;
 
@@ -15,7 +15,8 @@ pub(crate) struct Choice {
 }
 
 impl Choice {
-    /// Returns the choice with one more label, unless that is no such label or repeats an earlier one.
+    /// Returns the choice with `label` applied. Returns `None` if it is not `one`, `near` or `all`, or if an earlier
+    /// label has already set the same option.
     pub(crate) fn with_label(self, label: &[u8]) -> Option<Self> {
         let is = |word: &str| label.eq_ignore_ascii_case(word.as_bytes());
         if is("near") && !self.is_near {

@@ -1,10 +1,10 @@
 //! IPv6 markers: the entries of the name table that say which addresses also exist in IPv6 (docs/protocol/dns.md).
 //!
-//! An entry has room only for an IPv4 address. Its owner therefore registers that address once more, under the name
-//! `~ipv6.PREFIX.DOMAIN`, which Weave Net relays like any other. The tilde sorts last, so that peers which do not know
-//! markers still answer a PTR query with the real name. The names of suspended containers are markers too: `~held.NAME`.
-//! So is `~held.~stopping.DOMAIN`, which lists the addresses of containers that are being stopped. Its first label hides it
-//! in earlier releases.
+//! An entry has room only for an IPv4 address. To say that the address also exists in IPv6, its owner registers it
+//! once more under the name `~ipv6.PREFIX.DOMAIN`, which Weave Net relays like any other. The tilde sorts last, so
+//! peers that do not know markers still answer a PTR query with the real name. There are two more kinds of marker.
+//! `~held.NAME` stands for a name of a suspended container. `~held.~stopping.DOMAIN` lists the addresses of
+//! containers that are being stopped; its label `~held` makes earlier releases hide it too.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -13,8 +13,11 @@ use wire::Ipv6Prefix;
 
 use crate::Hostname;
 
+/// The first label of an IPv6 marker.
 const FIRST_LABEL: &str = "~ipv6.";
+/// The first label of the marker for a name that DNS does not answer but network policy counts.
 pub(crate) const HELD_LABEL: &str = "~held.";
+/// The second label of the marker for containers that are being stopped.
 pub(crate) const STOPPING_LABEL: &str = "~stopping.";
 
 /// Which of this peer's addresses exist in IPv6.

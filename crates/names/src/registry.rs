@@ -56,8 +56,8 @@ const REMIND_AFTER: Duration = Duration::from_millis(1500);
 
 /// How long we wait for the first Weave Net neighbour's time before we send ours.
 const CLOCK_WAIT: Duration = Duration::from_secs(1);
-/// How long we wait for it if all other neighbours disagree with our clock. Weave Net gossips every 30 s, so neighbours
-/// that are silent this long run no DNS, and nor does any peer behind them.
+/// Replaces [`CLOCK_WAIT`] if all other neighbours disagree with our clock. Weave Net gossips every 30 s, so
+/// neighbours that are silent this long run no DNS, and nor does any peer behind them.
 const LONG_CLOCK_WAIT: Duration = Duration::from_secs(75);
 
 /// The settings of a registry.
@@ -77,7 +77,7 @@ pub struct MeshView {
     /// Every reachable peer with its UID, which identifies one run of its daemon. The UID is 0 if only the peer's name
     /// is known.
     pub peers: BTreeMap<PeerName, u64>,
-    /// Those of them that frames cannot reach.
+    /// The peers in `peers` to which the data plane has no route.
     pub unreachable_by_frames: BTreeSet<PeerName>,
     /// The number of neighbours in the topology that speak Weft's digest-based name protocol, and not only Weave Net's.
     pub weft_neighbours: usize,
@@ -103,7 +103,7 @@ struct Restarts {
     lingering: BTreeMap<PeerName, (Instant, BTreeSet<Registration>)>,
     /// The origins of entries that were ignored. Tables are compared again when the mesh has news of one.
     ignored: BTreeSet<PeerName>,
-    /// The live entries of this peer's earlier run that were heard while it was still learning.
+    /// The live entries of this peer's earlier run that arrived while we were still waiting for other peers' names.
     leftovers: BTreeMap<EntryKey, Revision>,
 }
 
@@ -128,13 +128,16 @@ pub struct Registry {
     version_floor: u64,
     /// Where the next state for Weave Net starts, if the last one could not hold the whole table.
     state_offset: usize,
+    /// The digest comparisons with Weft neighbours.
     comparing: AntiEntropy,
     restarts: Restarts,
+    /// Which peers' names may be stale or still missing.
     doubts: Doubts,
     due: Due,
     deferred: Deferred,
     /// Our own changed entries that have not been broadcast yet.
     unsent: Vec<nameserver::Entry>,
+    /// The zone updates that the caller has not polled yet.
     changes: Vec<ZoneChange>,
     /// Our own names that were added manually.
     manual: BTreeSet<Registration>,
@@ -145,11 +148,11 @@ pub struct Registry {
     /// The names that only network policy counts, by container.
     withheld: BTreeMap<Arc<str>, BTreeSet<Hostname>>,
     publishes_held: bool,
-    /// Absent until the daemon has read its interfaces.
+    /// Which of our addresses exist in IPv6. `None` until the daemon has read its interfaces.
     markers: Option<Markers>,
     outputs: VecDeque<NamesOutput>,
-    /// Whether it was logged lately that there is no more room.
-    logged_full: bool,
+    /// Whether the table has been found full since the last sweep, which limits the warning to one per sweep.
+    has_logged_full: bool,
 }
 
 /// A name, with the container and address that it is registered for.
@@ -165,7 +168,7 @@ struct OriginState {
     hidden_since: Option<Secs>,
     /// Entries received while it is hidden. It may be back, perhaps restarted, before the topology shows that.
     early: BTreeMap<EntryKey, Revision>,
-    /// Entries heard of since then, those of `early` included.
+    /// The number of entries received since the peer was hidden, including those in `early`.
     unseen: usize,
 }
 
@@ -193,9 +196,9 @@ struct Due {
 /// What is to be sent to Weave Net as soon as we know which timestamp it accepts.
 #[derive(Debug, Default)]
 struct Deferred {
-    /// The state of the channel was asked for.
+    /// The mesh has asked for the channel's complete state.
     state: bool,
-    /// News were held back.
+    /// Changed entries could not be sent.
     news: bool,
 }
 
@@ -232,7 +235,7 @@ impl Registry {
             publishes_held,
             markers: None,
             outputs: VecDeque::new(),
-            logged_full: false,
+            has_logged_full: false,
         }
     }
 
@@ -383,7 +386,8 @@ impl Registry {
         self.finish(now);
     }
 
-    /// Records that a daemon that has just started has other peers. No name is denied until theirs have arrived.
+    /// Records at start that this daemon has other peers. No name in our domain gets NXDOMAIN until their names have
+    /// arrived.
     pub fn expect_peers(&mut self, now: Instant) {
         self.doubts.expect_peers(now);
         self.finish(now);
@@ -405,7 +409,7 @@ impl Registry {
         let before = std::mem::replace(&mut self.mesh, mesh).peers;
         let has_neighbour = self.mesh.weft_neighbours + self.mesh.weave_neighbours > 0;
         self.doubts.handle_mesh(has_neighbour, now);
-        self.follow_restarts(&before, now);
+        self.handle_restarted_peers(&before, now);
         self.show_and_hide(now);
 
         let peers = self.mesh.peers.iter();
@@ -665,10 +669,10 @@ impl Registry {
         }
 
         let mut tables = self.tables.values();
-        let is_passing = |held: &OriginState| {
+        let needs_sweep = |held: &OriginState| {
             held.hidden_since.is_some() || held.table.live_count() < held.table.len()
         };
-        if self.due.sweep.is_none() && tables.any(is_passing) {
+        if self.due.sweep.is_none() && tables.any(needs_sweep) {
             self.due.sweep = Some(now + SWEEP_EVERY);
         }
     }
@@ -693,7 +697,7 @@ impl Registry {
         });
 
         self.count();
-        self.logged_full = false;
+        self.has_logged_full = false;
     }
 
     /// Drops expired tombstones to make room for live names.
@@ -741,7 +745,7 @@ impl Registry {
         if is_free(self) {
             return true;
         }
-        if std::mem::replace(&mut self.logged_full, true) {
+        if std::mem::replace(&mut self.has_logged_full, true) {
             return false;
         }
 

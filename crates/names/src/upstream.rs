@@ -17,8 +17,8 @@
 //! response. So a query that another resolver sends back to us loops only once, and an attacker cannot make us repeat
 //! a query in order to guess its ID (a birthday attack).
 //!
-//! A resolver that returns our probes stays in use, because it may ask other servers as well. It only gets no query from
-//! the addresses from which the probes came back, which breaks the loop.
+//! A resolver that forwards our probes back to us stays in use, because it may query other servers as well. But it is
+//! sent no query whose client address is one from which the probes came back, which breaks the loop.
 
 mod outages;
 mod ports;
@@ -136,13 +136,14 @@ struct PendingQuery<R> {
     waiting: Vec<Waiting<R>>,
     /// The servers that were queried, in order. One that did not respond may appear twice.
     asked: Vec<SocketAddr>,
-    /// How many of those may still answer.
+    /// The number of upstream queries whose response may still arrive.
     open: usize,
     /// A truncated response, kept while the query is repeated over TCP.
     part: Option<Vec<u8>>,
     /// The first refusal.
     refusal: Option<Vec<u8>>,
     asked_at: Instant,
+    /// When the next server is queried too, if no response has arrived.
     hedge_at: Instant,
 }
 
@@ -160,15 +161,18 @@ pub struct DnsForwarder<R> {
     rng: StdRng,
     servers: Servers,
     ports: Ports,
+    /// The TCP exchanges in progress, each with its query and server.
     exchanges: BTreeMap<ExchangeId, (QuerySlot, SocketAddr)>,
     next_exchange: u64,
+    /// The slots for pending queries, each with its generation. See [`QuerySlot`].
     questions: Vec<(u64, Option<PendingQuery<R>>)>,
+    /// The indexes of the unused slots in `questions`.
     free: Vec<usize>,
     /// The pending UDP queries by their bytes, for coalescing.
     same: HashMap<Arc<[u8]>, QuerySlot>,
-    /// The number of waiting queries per client address. `held_count` is their sum.
+    /// The number of waiting queries per client address. `waiting_count` is their sum.
     held: BTreeMap<IpAddr, usize>,
-    held_count: usize,
+    waiting_count: usize,
     sweep_at: Option<Instant>,
     outputs: VecDeque<ForwarderOutput<R>>,
 }
@@ -188,7 +192,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             free: Vec::new(),
             same: HashMap::new(),
             held: BTreeMap::new(),
-            held_count: 0,
+            waiting_count: 0,
             sweep_at: None,
             outputs: VecDeque::new(),
         }
@@ -197,7 +201,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
     /// Replaces the upstream servers. The first is preferred while it responds. Pending queries continue.
     pub fn set_servers(&mut self, addresses: &[SocketAddr], now: Instant) {
         self.servers.replace(addresses);
-        self.look_for_loops(now);
+        self.send_loop_probes(now);
     }
 
     /// Returns each upstream resolver with its health.
@@ -207,7 +211,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
 
     /// Returns the number of client queries that wait for a response.
     pub const fn waiting(&self) -> usize {
-        self.held_count
+        self.waiting_count
     }
 
     /// Forwards a client's query upstream. Call it when [`Responder::answer`](crate::answer::Responder::answer) has
@@ -225,7 +229,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             return self.refuse(Waiting { client, id: *id }, message, "");
         }
 
-        self.look_for_loops(now);
+        self.send_loop_probes(now);
         let waiting = Waiting { client, id: *id };
         if let Some(reason) = self.servers.obstacle(origin) {
             return if reason == LOOP_REASON {
@@ -243,7 +247,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let same = self.same.get(&message).filter(|_| is_shared).copied();
         if let Some(question) = same.and_then(|slot| self.questions[slot.index].1.as_ref()) {
             // The pending query waits for the very resolver that is asking now.
-            if self.servers.is_return(&question.asked, origin) {
+            if self.servers.loops_back_from(&question.asked, origin) {
                 return self.refuse(waiting, &message, LOOP_REASON);
             }
             // A client that retransmits gets only one response.
@@ -281,7 +285,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         }
         self.sweep_at.get_or_insert(now + SWEEP_EVERY);
 
-        self.ask_next(slot, now);
+        self.query_next_server(slot, now);
         let asked = self.questions[slot.index].1.as_ref();
         let asked = asked.map_or(&[][..], |question| &question.asked);
         if let Some(silent) = self.servers.take_trial(asked, origin, now) {
@@ -310,12 +314,12 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         match purpose {
             Purpose::OutageProbe => self.end_outage(server),
             Purpose::Query(slot) => {
-                self.hear_from(server);
+                self.note_response_from(server);
                 self.servers.note_use(server);
-                self.take_answer(slot, server, message, now);
+                self.handle_upstream_response(slot, server, message, now);
             }
             Purpose::Probe => {
-                self.hear_from(server);
+                self.note_response_from(server);
                 if self.servers.note_probe_response(server) {
                     self.notice(server, ServerHealth::Responsive);
                 }
@@ -334,7 +338,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             if let Purpose::Query(slot) = purpose {
                 self.servers.suspect(server, now);
                 self.close_attempt(slot);
-                self.go_on(slot, now);
+                self.fail_over(slot, now);
             }
         }
     }
@@ -356,13 +360,13 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         match answer.filter(|answer| message::is_response_to(answer, &question.message)) {
             Some(answer) => {
                 self.note_result(server, answer);
-                self.hear_from(server);
+                self.note_response_from(server);
                 self.servers.note_use(server);
-                self.take_answer(slot, server, answer, now);
+                self.handle_upstream_response(slot, server, answer, now);
             }
             None => {
                 self.close_attempt(slot);
-                self.go_on(slot, now);
+                self.fail_over(slot, now);
             }
         }
     }
@@ -397,7 +401,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
                 if let Some(server) = silent {
                     self.doubt(server, now);
                 }
-                self.ask_next(slot, now);
+                self.query_next_server(slot, now);
             }
         }
 
@@ -407,8 +411,8 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         }
 
         self.ports.sweep(now, self.timeout, &mut self.outputs);
-        self.look_for_loops(now);
-        let is_idle = self.held_count == 0 && self.ports.is_empty();
+        self.send_loop_probes(now);
+        let is_idle = self.waiting_count == 0 && self.ports.is_empty();
         self.sweep_at = (!is_idle).then_some(now + SWEEP_EVERY);
     }
 
@@ -472,25 +476,25 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             self.same.remove(&question.message);
         }
         for waiting in &question.waiting {
-            self.let_go(waiting.client.address);
+            self.release_waiting_slot(waiting.client.address);
         }
         Some(question)
     }
 
     /// Gives a client a waiting slot if it holds fewer than are free, so that some always remain for other clients.
     fn hold(&mut self, address: IpAddr) -> bool {
-        let free = WAITING_MAX - self.held_count;
+        let free = WAITING_MAX - self.waiting_count;
         let held = self.held.get(&address).copied().unwrap_or(0);
         if held >= free {
             return false;
         }
         self.held.insert(address, held + 1);
-        self.held_count += 1;
+        self.waiting_count += 1;
         true
     }
 
-    fn let_go(&mut self, address: IpAddr) {
-        self.held_count -= 1;
+    fn release_waiting_slot(&mut self, address: IpAddr) {
+        self.waiting_count -= 1;
         if let Some(held) = self.held.get_mut(&address) {
             *held -= 1;
             if *held == 0 {
@@ -500,7 +504,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
     }
 
     /// Asks the next server, or the first again when all were asked.
-    fn ask_next(&mut self, slot: QuerySlot, now: Instant) {
+    fn query_next_server(&mut self, slot: QuerySlot, now: Instant) {
         if let Some(question) = &self.questions[slot.index].1
             && let Some(server) = self.servers.choose(&question.asked, question.origin)
         {
@@ -544,7 +548,13 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         });
     }
 
-    fn take_answer(&mut self, slot: QuerySlot, server: SocketAddr, answer: &[u8], now: Instant) {
+    fn handle_upstream_response(
+        &mut self,
+        slot: QuerySlot,
+        server: SocketAddr,
+        answer: &[u8],
+        now: Instant,
+    ) {
         let is_full = self.exchanges.len() >= EXCHANGES_MAX;
         let Some(question) = self.question(slot) else {
             return;
@@ -565,7 +575,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             }
             ResponseKind::Refusal => {
                 question.refusal.get_or_insert_with(|| answer.to_vec());
-                self.go_on(slot, now);
+                self.fail_over(slot, now);
             }
             ResponseKind::Answer | ResponseKind::Truncated => self.reply(slot, answer),
         }
@@ -578,7 +588,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
     }
 
     /// After a failure, tries a server that was not queried yet, or gives up if no response can still arrive.
-    fn go_on(&mut self, slot: QuerySlot, now: Instant) {
+    fn fail_over(&mut self, slot: QuerySlot, now: Instant) {
         let Some(question) = self.question(slot) else {
             return;
         };
@@ -632,8 +642,8 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         self.send_error(waiting, question, ResponseCode::ServFail, reason);
     }
 
-    /// Rejects a query that a resolver has sent back. One that asks several servers at once would pass SERVFAIL on to its
-    /// client, but after REFUSED it waits for the real answer.
+    /// Responds REFUSED to a query that a resolver has forwarded back to us. A resolver that queries several servers
+    /// at once would pass SERVFAIL on to its client, but after REFUSED it waits for the other servers.
     fn refuse(&mut self, waiting: Waiting<R>, question: &[u8], reason: &str) {
         self.send_error(waiting, question, ResponseCode::Refused, reason);
     }
@@ -663,7 +673,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             .take_outage(server)
             .is_some_and(Outage::is_confirmed)
         {
-            self.hear_from(server);
+            self.note_response_from(server);
         }
     }
 
@@ -674,14 +684,14 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         }
     }
 
-    fn hear_from(&mut self, server: SocketAddr) {
+    fn note_response_from(&mut self, server: SocketAddr) {
         if self.servers.note_answer(server) {
             self.notice(server, ServerHealth::Responsive);
         }
     }
 
     /// Probes a server whose response is overdue. It may itself be waiting for another server, so it counts as
-    /// unresponsive only if it misses the easy probe too.
+    /// unresponsive only if it also misses the probe, which is easy to answer.
     fn doubt(&mut self, server: SocketAddr, now: Instant) {
         self.servers.suspect(server, now);
         if self.servers.note_miss(server) {
@@ -692,6 +702,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         }
     }
 
+    /// Marks a server as unresponsive, and reports that if it is a change.
     fn miss(&mut self, server: SocketAddr, now: Instant) {
         if self.servers.note_silence(server, now) {
             self.notice(server, ServerHealth::Unresponsive);
@@ -705,10 +716,11 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
 
     /// Sends the loop probes that are due: queries for random names. If one comes back to us, its server forwards to
     /// us.
-    fn look_for_loops(&mut self, now: Instant) {
-        while let Some((server, message, is_well)) = self.servers.take_due_probe(now, &mut self.rng)
+    fn send_loop_probes(&mut self, now: Instant) {
+        while let Some((server, message, has_stopped_looping)) =
+            self.servers.take_due_probe(now, &mut self.rng)
         {
-            if is_well {
+            if has_stopped_looping {
                 self.notice(server, ServerHealth::Responsive);
             }
             self.send(server, message, Purpose::Probe, now);

@@ -6,8 +6,8 @@ use domain::base::iana::Rcode;
 
 use super::{EDNS_PAYLOAD_BYTES, HEADER_BYTES, OPT_BYTES};
 
-/// An OPT record that says how much we take: the root's name, type 41, that size, no code, version and flags,
-/// no options.
+/// The OPT record that advertises our EDNS payload size: the root name, type 41, the size, zero for the extended
+/// code, version and flags, and no options.
 const OWN_OPT: [u8; OPT_BYTES] = {
     let [high, low] = EDNS_PAYLOAD_BYTES.to_be_bytes();
     [0, 0, 41, high, low, 0, 0, 0, 0, 0, 0]
@@ -70,6 +70,7 @@ pub(crate) fn relay(reply: &[u8], id: [u8; 2], limit: usize) -> Vec<u8> {
 /// The offset of the section counts in a DNS header, after the ID and the flags.
 const COUNTS_OFFSET: usize = 4;
 
+/// Truncates a response to the question and the answer records that fit in `limit`, and sets the TC bit.
 fn cut(reply: &[u8], limit: usize) -> Vec<u8> {
     let Ok(message) = Message::from_slice(reply) else {
         return Vec::new();

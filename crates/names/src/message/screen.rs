@@ -91,7 +91,8 @@ pub fn resolved(response: &[u8]) -> Option<Resolved> {
     })
 }
 
-/// Returns whether a response has records for its question. Any other tells a client no more than a refusal would.
+/// Returns whether a response is NOERROR with answer records. Any other response reveals no more to a client than a
+/// refusal would.
 pub fn has_answers(response: &[u8]) -> bool {
     Message::from_slice(response).is_ok_and(|message| {
         message.header().rcode() == Rcode::NOERROR && message.header_counts().ancount() > 0

@@ -30,12 +30,13 @@ use crate::origin_table::OriginTable;
 
 /// How long a comparison may be silent before it is given up.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// How long after a comparison others that differed are asked whether they still do.
+/// How long after a comparison our digest is sent again to the other neighbours whose digests differed.
 const ASK_AGAIN_AFTER: Duration = Duration::from_millis(500);
 /// The delay between a change and sending our digest, so that one digest covers several changes.
-const SHOW_AFTER: Duration = Duration::from_millis(50);
-/// The same in a large network. A broadcast is much cheaper there than a comparison on every link, and must come first.
-const SHOW_AFTER_BROADCASTS: Duration = Duration::from_secs(2);
+const DIGEST_DELAY: Duration = Duration::from_millis(50);
+/// Replaces [`DIGEST_DELAY`] in a sparse mesh. A broadcast is much cheaper there than a comparison on every link, so
+/// it must arrive first.
+const SPARSE_DIGEST_DELAY: Duration = Duration::from_secs(2);
 /// Most neighbours remembered that differ.
 const DIFFERING_MAX: usize = 1024;
 
@@ -47,22 +48,25 @@ pub fn encode_for_weft(entries: Vec<Entry>) -> Vec<u8> {
 /// The state of table comparisons with neighbours.
 #[derive(Debug, Default)]
 pub(super) struct AntiEntropy {
+    /// The comparison that we lead, if one is in progress.
     with: Option<Partner>,
     /// The neighbours whose last digest differed from ours.
     differing: BTreeSet<PeerName>,
+    /// When our digest is sent again to the neighbours in `differing`.
     ask_at: Option<Instant>,
-    show_at: Option<Instant>,
+    /// When our digest is gossiped after a change.
+    send_digest_at: Option<Instant>,
 }
 
 /// The other end of the comparison we lead.
 #[derive(Debug)]
 struct Partner {
     name: PeerName,
-    /// When it is given up.
+    /// When the comparison times out.
     until: Instant,
-    /// Whether it said what it has.
+    /// Whether the neighbour has sent its entry digests.
     has_answered: bool,
-    /// Entries it owes us.
+    /// The number of requested entries that have not arrived yet.
     wanted: usize,
 }
 
@@ -70,7 +74,7 @@ impl AntiEntropy {
     /// Returns when the next comparison timer is due.
     pub(super) fn due(&self) -> Option<Instant> {
         let given_up = self.with.as_ref().map(|partner| partner.until);
-        let all = [given_up, self.ask_at, self.show_at];
+        let all = [given_up, self.ask_at, self.send_digest_at];
         all.into_iter().flatten().min()
     }
 }
@@ -87,11 +91,12 @@ impl Registry {
         match (delivery, news) {
             (Delivery::Broadcast(origin), NamesMessage::Entries(entries)) => {
                 let heard = self.merge_entries(entries, EntrySource::Origin(origin), now);
-                // The origin has registered again what others still hold as deleted. Once told, it raises the version.
+                // If the origin has registered a name again that we still hold as a newer tombstone, send it the
+                // tombstone. It then raises its version above that.
                 let better = heard.of(|freshness| {
                     matches!(freshness, Freshness::Outdated | Freshness::LongDeleted)
                 });
-                self.tell_entries(origin, &better);
+                self.send_entries(origin, &better);
                 self.relay(origin, heard.all());
             }
             // Only changes are broadcast.
@@ -111,7 +116,7 @@ impl Registry {
                 let wanted = by_origin(tables).into_iter();
                 let entries = wanted.flat_map(|(origin, marks)| self.marked(origin, &marks));
                 let entries: Vec<Entry> = entries.collect();
-                self.tell_entries(from, &entries);
+                self.send_entries(from, &entries);
             }
             (_, NamesMessage::Entries(entries)) => {
                 let (entries, count) = self.retain_current(entries);
@@ -119,7 +124,7 @@ impl Registry {
                 let better = heard.of(|freshness| {
                     matches!(freshness, Freshness::Outdated | Freshness::LongDeleted)
                 });
-                self.tell_entries(from, &better);
+                self.send_entries(from, &better);
                 self.pass_on(
                     heard.of(|freshness| freshness == Freshness::Newer),
                     None,
@@ -141,24 +146,25 @@ impl Registry {
     pub(super) fn schedule_digest(&mut self, now: Instant) {
         if self.mesh.weft_neighbours > 0 {
             let delay = if self.mesh.is_sparse {
-                SHOW_AFTER_BROADCASTS
+                SPARSE_DIGEST_DELAY
             } else {
-                SHOW_AFTER
+                DIGEST_DELAY
             };
-            self.comparing.show_at.get_or_insert(now + delay);
+            self.comparing.send_digest_at.get_or_insert(now + delay);
         }
     }
 
     /// Sends the digests that are due, and abandons a comparison that has timed out.
     pub(super) fn tend_comparing(&mut self, now: Instant) {
         let is_due = |at: Option<Instant>| at.is_some_and(|at| at <= now);
-        if is_due(self.comparing.show_at) {
-            self.comparing.show_at = None;
+        if is_due(self.comparing.send_digest_at) {
+            self.comparing.send_digest_at = None;
             self.outputs.push_back(NamesOutput::GossipDigest);
         }
 
         if is_due(self.comparing.with.as_ref().map(|partner| partner.until)) {
-            // The rest may have been too much for the link at once.
+            // The missing entries may have been dropped on a congested link, so compare with this neighbour again
+            // later.
             let name = self.comparing.with.take().map(|partner| partner.name);
             self.comparing.differing.extend(name);
             self.end_comparison(now);
@@ -225,6 +231,7 @@ impl Registry {
         self.narrow(name, Narrowing::start(uses_buckets, self.rows()));
     }
 
+    /// Sends the next step of a comparison: hashes of smaller buckets, or the digest of each origin in a bucket.
     fn narrow(&mut self, name: PeerName, next: Next) {
         let scope = match next {
             Next::Send(step) => return self.tell(name, &NamesMessage::Narrowing(step)),
@@ -298,7 +305,7 @@ impl Registry {
             }
         }
 
-        self.tell_entries(from, &lacking);
+        self.send_entries(from, &lacking);
         self.tell(from, &NamesMessage::Have(have));
     }
 
@@ -328,7 +335,7 @@ impl Registry {
         if wanted > 0 {
             self.tell(from, &NamesMessage::Want(want));
         }
-        self.tell_entries(from, &lacking);
+        self.send_entries(from, &lacking);
 
         let with = self.comparing.with.as_mut();
         if let Some(partner) = with.filter(|partner| partner.name == from) {
@@ -367,7 +374,7 @@ impl Registry {
             .collect()
     }
 
-    fn tell_entries(&mut self, to: PeerName, entries: &[Entry]) {
+    fn send_entries(&mut self, to: PeerName, entries: &[Entry]) {
         for entries in entries.chunks(BATCH) {
             self.tell(
                 to,

@@ -1,4 +1,4 @@
-//! Tells the zone how far its records can be relied on, so that a name that exists is never denied
+//! Tells the zone which records may be stale or missing, so that a name that exists never gets NXDOMAIN
 //! (docs/internals/dns.md#names-in-doubt).
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -9,15 +9,18 @@ use wire::PeerName;
 use crate::origin_table::OriginTable;
 use crate::{Outlook, Recall, ZoneChange};
 
-/// How long the last known addresses of a peer are answered. Kernels forward to a host without a daemon for as long.
+/// How long the last known addresses of a lost peer are still returned. The kernels keep forwarding to a host whose
+/// daemon is down for the same time.
 const ADDRESSES_TIME: Duration = Duration::from_secs(10);
-/// How long its names get a temporary failure, if it does not return. That failure ends musl's search through other domains.
+/// How long the names of a lost peer get SERVFAIL if it does not return. This is limited because SERVFAIL stops musl
+/// from trying further search domains.
 const MEMORY_MAX: Duration = Duration::from_mins(2);
 /// How long a restarted peer has to register its names again.
 const REGISTRATION_TIME: Duration = Duration::from_secs(10);
 /// The longest time for which a daemon that has started waits for the names of other peers.
 const LEARNING_MAX: Duration = Duration::from_secs(15);
-/// It has them all when none has arrived for so long, counted from its first neighbour.
+/// A daemon that has started assumes that it has all names once none has arrived for this long. The time starts when
+/// its first neighbour connects.
 const LEARNING_PAUSE: Duration = Duration::from_millis(1500);
 
 /// The timers of one peer's remembered records.
@@ -28,12 +31,13 @@ struct Memory {
     forget_at: Instant,
 }
 
+/// How far a daemon that has just started is in receiving the names of other peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Learning {
     /// Nothing suggests that there are other peers.
     Alone,
     AwaitingNeighbour,
-    /// It ends at this time, unless more names arrive.
+    /// Names are arriving. Learning ends at this time, unless more arrive.
     Receiving(Instant),
     Over,
 }

@@ -25,8 +25,9 @@ const STATE_BYTES_MAX: usize = 8 << 20;
 /// The most bytes that an entry takes in that state, apart from its strings.
 const ENTRY_BYTES: usize = 48;
 
-/// Who sent some entries. For a peer that was unreachable, that peer and Weave Net, which forgets at once, have only
-/// the names from after its return. A Weft neighbour may still hold earlier ones.
+/// The sender of received entries, which matters if their origin was unreachable. The origin itself sends only
+/// current names, and so does Weave Net, which forgets a lost peer's names at once. A Weft neighbour may still hold
+/// names from before the origin was lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum EntrySource {
     /// The peer that broadcast them.
@@ -140,7 +141,7 @@ impl Registry {
             return;
         }
 
-        let told = self.told_entries(now);
+        let told = self.next_state_for_weave(now);
         if news {
             self.spread(&told, None);
         }
@@ -150,9 +151,9 @@ impl Registry {
     }
 
     /// Returns the table as Weave Net peers are told it: as much of it as fits, beginning where the last one ended.
-    fn told_entries(&mut self, now: Instant) -> Vec<Entry> {
+    fn next_state_for_weave(&mut self, now: Instant) -> Vec<Entry> {
         let tables = self.seen();
-        let zero = self.common_zero(now);
+        let zero = self.start_in_weave_time(now);
         let told = tables.flat_map(|(name, table)| entries_for_weave(name, table, zero));
         let mut told: Vec<Entry> = told.collect();
 
@@ -185,7 +186,7 @@ impl Registry {
         let names: BTreeSet<PeerName> = due.into_values().flatten().collect();
 
         if self.mesh.is_sparse && names.len() > self.mesh.peers.len() * 3 / 4 {
-            // Nearly everybody is new, so it is this peer that has joined.
+            // If nearly all peers are new to us, it is this peer that has just joined. Broadcast our own names again.
             let own = self.seen().filter(|(name, _)| *name == self.us);
             let own = own.flat_map(|(name, table)| {
                 table
@@ -197,7 +198,7 @@ impl Registry {
         }
 
         let tables = self.seen();
-        let zero = self.common_zero(now);
+        let zero = self.start_in_weave_time(now);
         let new = tables.filter(|(name, table)| names.contains(name) && table.live_count() > 0);
         let new: Vec<_> = new.collect();
         if new.is_empty() {
@@ -217,7 +218,7 @@ impl Registry {
     }
 
     /// Returns when the registry started, in Weave Net's time.
-    fn common_zero(&self, now: Instant) -> i64 {
+    fn start_in_weave_time(&self, now: Instant) -> i64 {
         self.clock.weave_time(now) - i64::from(self.secs(now))
     }
 
@@ -240,7 +241,7 @@ impl Registry {
                 EntrySource::Weft => false,
             };
             if is_fresh {
-                self.keep_early(entry.origin, &key, told);
+                self.keep_for_hidden_peer(entry.origin, &key, told);
             }
 
             let merged = if entry.origin == self.us {
@@ -271,7 +272,7 @@ impl Registry {
     }
 
     /// Keeps what was heard of a hidden peer for when it is seen again.
-    fn keep_early(&mut self, origin: PeerName, key: &EntryKey, told: Revision) {
+    fn keep_for_hidden_peer(&mut self, origin: PeerName, key: &EntryKey, told: Revision) {
         let held = self.tables.get_mut(&origin);
         let Some(held) = held.filter(|held| held.hidden_since.is_some()) else {
             return;
@@ -332,7 +333,8 @@ impl Registry {
     /// registered or deleted is corrected by broadcasting a greater version.
     fn merge_own(&mut self, key: &EntryKey, told: Revision, now: Instant) -> Option<MergeOutcome> {
         if self.mesh.has_duplicate_peer {
-            // It may be theirs, and the two of us would contradict each other for ever.
+            // The entry may belong to the other machine with our peer name. Correcting it would make the two machines
+            // contradict each other for ever.
             return None;
         }
         if told.version > OWN_VERSION_MAX {
@@ -362,8 +364,9 @@ impl Registry {
         None
     }
 
-    /// Keeps a name of our earlier run for [`Self::delete_leftovers`], and returns whether it did. The daemon may be about to
-    /// register the name again, and a peer that has not heard of the restart would deny it in between.
+    /// Keeps a name of our earlier run for [`Self::delete_leftovers`], and returns whether it did. The daemon may be
+    /// about to register the name again. If we deleted it now, a peer that has not heard of the restart would answer
+    /// NXDOMAIN in between.
     fn postpone_deletion(&mut self, key: &EntryKey, told: Revision) -> bool {
         let leftovers = &mut self.restarts.leftovers;
         if !self.doubts.is_learning() || leftovers.len() >= UNREACHABLE_ENTRIES_MAX {

@@ -1,8 +1,8 @@
 //! Keeps the names of a peer's earlier run from coming back (docs/internals/dns.md#restarts).
 //!
-//! Peers learn of a restart at different times. One that has not yet learned of it still offers the old names to those
-//! that have dropped them. Neighbours therefore say from which incarnation of its origin each entry is, and a peer accepts
-//! only entries of the incarnation that it knows.
+//! Peers learn of a restart at different times. A peer that has not yet learned of it still sends the old names to
+//! peers that have dropped them. Neighbours therefore say from which incarnation (daemon run) of its origin each
+//! entry is, and a peer accepts only entries of the incarnation that it knows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
@@ -18,9 +18,9 @@ use crate::{AddressRecord, ZoneChange};
 /// How long the old names of a restarted peer are served while those of its new run arrive: longer than all peers take to
 /// learn of the restart and compare their tables.
 const LINGER: Duration = Duration::from_secs(3);
-/// The same if that peer is a neighbour, which is compared with at once.
+/// Replaces [`LINGER`] if the restarted peer is a neighbour, because we compare tables with it at once.
 const LINGER_NEIGHBOUR: Duration = Duration::from_secs(1);
-/// The same in a large network, where comparisons are delayed.
+/// Replaces [`LINGER`] in a sparse mesh, where comparisons are delayed.
 const LINGER_SPARSE: Duration = Duration::from_secs(10);
 
 impl Registry {
@@ -72,7 +72,11 @@ impl Registry {
     }
 
     /// Empties the tables of peers that have restarted without having been unreachable. Called when the mesh changes.
-    pub(super) fn follow_restarts(&mut self, before: &BTreeMap<PeerName, u64>, now: Instant) {
+    pub(super) fn handle_restarted_peers(
+        &mut self,
+        before: &BTreeMap<PeerName, u64>,
+        now: Instant,
+    ) {
         let lingering = self.restarts.lingering.keys();
         let changed = lingering.filter(|name| before.get(name) != self.mesh.peers.get(name));
         for name in Vec::from_iter(changed.copied()) {

@@ -5,8 +5,9 @@
 
 use std::time::{Duration, Instant};
 
-/// The interval between the probes of a suspected resolver, and between those of a dead one.
+/// The interval between the probes of a suspected resolver.
 const SUSPECT_INTERVAL: Duration = Duration::from_secs(2);
+/// The interval between the probes of a dead resolver.
 const DEAD_INTERVAL: Duration = Duration::from_secs(5);
 /// How many probes a resolver must miss to be dead.
 const MISSED_PROBES: u32 = 2;

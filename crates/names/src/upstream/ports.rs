@@ -15,13 +15,13 @@ use rand::rngs::StdRng;
 use super::{ForwarderOutput, QuerySlot};
 
 /// The limit on ports to one server that accept new queries.
-const YOUNG_MAX: usize = 64;
+const ACCEPTING_PORTS_MAX: usize = 64;
 /// The most queries that leave together: as many as one system call sends, and few enough that the socket buffer holds
 /// the responses.
-const TOGETHER_MAX: usize = 64;
+const BATCH_QUERIES_MAX: usize = 64;
 /// How long a port accepts new queries: a random time between half of this and all of it, so that ports do not all
 /// expire at once.
-const YOUTH: Duration = Duration::from_secs(1);
+const PORT_ACCEPT_TIME: Duration = Duration::from_secs(1);
 
 /// Identifies an upstream UDP socket. It is not a port number, and is never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -41,24 +41,25 @@ pub(super) enum Purpose {
 #[derive(Debug)]
 struct Port {
     server: SocketAddr,
-    /// Until when it takes questions.
-    young_until: Instant,
+    /// Until when new queries are sent from this port.
+    accepts_queries_until: Instant,
+    /// The message IDs and purposes of the queries that have no response yet.
     waiting: Vec<(u16, Purpose)>,
 }
 
 /// The open upstream UDP sockets.
 #[derive(Debug, Default)]
 pub(super) struct Ports {
-    /// The oldest first.
+    /// All open ports, the oldest first.
     open: BTreeMap<UpstreamSocketId, Port>,
-    /// Those that take questions.
+    /// The ports that still accept new queries, each with its server.
     young: Vec<(SocketAddr, UpstreamSocketId)>,
-    /// The one that took the last question.
+    /// The port from which the last query was sent.
     drawn: Option<Drawn>,
     next: u64,
 }
 
-/// The port for questions to a server that leave at one moment, and how many it took.
+/// The port for the queries that are sent to one server at the same instant, and how many it has sent.
 #[derive(Debug, Clone, Copy)]
 struct Drawn {
     at: Instant,
@@ -77,8 +78,9 @@ impl Ports {
         rng: &mut StdRng,
         outputs: &mut VecDeque<ForwarderOutput<R>>,
     ) -> (UpstreamSocketId, u16) {
-        let takes_more =
-            |drawn: &Drawn| (drawn.at, drawn.server) == (now, server) && drawn.count < TOGETHER_MAX;
+        let takes_more = |drawn: &Drawn| {
+            (drawn.at, drawn.server) == (now, server) && drawn.count < BATCH_QUERIES_MAX
+        };
         let drawn = self.drawn.filter(takes_more);
         let known = drawn.map(|drawn| drawn.port);
         let id = match known.or_else(|| self.draw(server, rng)) {
@@ -88,7 +90,8 @@ impl Ports {
                 self.next += 1;
                 let port = Port {
                     server,
-                    young_until: now + YOUTH.mul_f64(rng.random_range(0.5..1.0)),
+                    accepts_queries_until: now
+                        + PORT_ACCEPT_TIME.mul_f64(rng.random_range(0.5..1.0)),
                     waiting: Vec::with_capacity(1),
                 };
                 self.open.insert(id, port);
@@ -116,11 +119,12 @@ impl Ports {
         (id, number)
     }
 
-    /// One of those that were opened lately, if no more are to be opened.
+    /// Returns a random port to the server if [`ACCEPTING_PORTS_MAX`] accept queries already. `None` means that a new
+    /// port is to be opened.
     fn draw(&self, server: SocketAddr, rng: &mut StdRng) -> Option<UpstreamSocketId> {
         let ours = |(to, _): &&(SocketAddr, UpstreamSocketId)| *to == server;
         let count = self.young.iter().filter(ours).count();
-        let nth = (count >= YOUNG_MAX).then(|| rng.random_range(..count))?;
+        let nth = (count >= ACCEPTING_PORTS_MAX).then(|| rng.random_range(..count))?;
         self.young.iter().filter(ours).nth(nth).map(|(_, id)| *id)
     }
 
@@ -161,12 +165,15 @@ impl Ports {
     ) {
         let Self { open, young, .. } = self;
         self.drawn = None;
-        young.retain(|(_, id)| open.get(id).is_some_and(|port| port.young_until > now));
+        young.retain(|(_, id)| {
+            open.get(id)
+                .is_some_and(|port| port.accepts_queries_until > now)
+        });
         open.retain(|id, port| {
             let is_over = if port.waiting.is_empty() {
-                port.young_until <= now
+                port.accepts_queries_until <= now
             } else {
-                port.young_until + timeout <= now
+                port.accepts_queries_until + timeout <= now
             };
             if is_over {
                 outputs.push_back(ForwarderOutput::Close { port: *id });

@@ -45,11 +45,11 @@ pub enum ServerHealth {
 #[derive(Debug)]
 struct Server {
     address: SocketAddr,
-    /// When it is asked again although it was silent.
+    /// Set while the server is unresponsive: when it next gets a trial query.
     trial_at: Option<Instant>,
-    /// Since when it is asked whether it is there; nothing came of it since.
-    doubted_at: Option<Instant>,
-    /// Questions it left unanswered since it last answered one that somebody asked.
+    /// When the server was sent a liveness probe, if it has not responded to anything since.
+    liveness_probed_at: Option<Instant>,
+    /// The number of client queries in a row that the server has left unanswered.
     misses: u32,
     /// The queries and probes that it has failed since it last answered one. A new server has answered none.
     failures: u32,
@@ -57,14 +57,14 @@ struct Server {
     returns_from: Vec<IpAddr>,
     is_looping: bool,
     probe: Option<Probe>,
-    /// Whether it was asked for anything else since.
+    /// Whether the server has been sent a client's query since the last loop probe.
     is_used: bool,
     outage: Option<Outage>,
 }
 
 impl Server {
     /// Forgets that the server sends queries back, if its last probe has not returned. Returns whether that ends a loop.
-    fn end_returns(&mut self) -> bool {
+    fn clear_ended_loop(&mut self) -> bool {
         let has_ended = self.probe.is_some_and(|probe| !probe.came_back);
         if has_ended {
             self.returns_from.clear();
@@ -84,13 +84,13 @@ impl Server {
     }
 }
 
-/// A question for a name nobody else knows.
+/// A query for a random name, which detects forwarding loops and tests liveness.
 #[derive(Clone, Copy, Debug)]
 struct Probe {
-    /// Part of the name.
+    /// The random number in the name.
     number: u64,
     sent: Instant,
-    /// Whether it came to us.
+    /// Whether the probe was forwarded back to us.
     came_back: bool,
 }
 
@@ -111,7 +111,7 @@ impl Servers {
             let mut server = server.unwrap_or(Server {
                 address: *address,
                 trial_at: None,
-                doubted_at: None,
+                liveness_probed_at: None,
                 misses: 0,
                 failures: FAILURES_MAX,
                 returns_from: Vec::new(),
@@ -120,7 +120,7 @@ impl Servers {
                 is_used: true,
                 outage: None,
             });
-            // Whoever changed one configuration may have changed others.
+            // Probe for loops again: whoever changed the list of servers may have reconfigured the servers too.
             server.is_used = true;
             server.probe = None;
             self.0.push(server);
@@ -163,7 +163,7 @@ impl Servers {
     }
 
     /// Returns whether one of the servers in `asked` sends queries back from this address.
-    pub(super) fn is_return(&self, asked: &[SocketAddr], client: IpAddr) -> bool {
+    pub(super) fn loops_back_from(&self, asked: &[SocketAddr], client: IpAddr) -> bool {
         let mut servers = self.0.iter();
         servers
             .any(|server| server.returns_from.contains(&client) && asked.contains(&server.address))
@@ -208,7 +208,7 @@ impl Servers {
         let Some(server) = self.get(address) else {
             return false;
         };
-        server.doubted_at = None;
+        server.liveness_probed_at = None;
         server.outage = None;
         server.trial_at.take().is_some()
     }
@@ -268,16 +268,16 @@ impl Servers {
         rng: &mut StdRng,
     ) -> Option<Vec<u8>> {
         let server = self.get(address)?;
-        if server.trial_at.is_some() || server.doubted_at.is_some() {
+        if server.trial_at.is_some() || server.liveness_probed_at.is_some() {
             return None;
         }
-        server.doubted_at = Some(now);
+        server.liveness_probed_at = Some(now);
         Some(server.probe(now, rng))
     }
 
     /// Returns a server whose liveness probe has been unanswered since `then` or earlier.
     pub(super) fn doubted_before(&self, then: Instant) -> Option<SocketAddr> {
-        let is_doubted = |server: &&Server| server.doubted_at.is_some_and(|at| at <= then);
+        let is_doubted = |server: &&Server| server.liveness_probed_at.is_some_and(|at| at <= then);
         self.0.iter().find(is_doubted).map(|server| server.address)
     }
 
@@ -297,7 +297,7 @@ impl Servers {
     /// Records the response to a probe. Returns whether that ends a forwarding loop, because the probe did not come
     /// back to us.
     pub(super) fn note_probe_response(&mut self, address: SocketAddr) -> bool {
-        self.get(address).is_some_and(Server::end_returns)
+        self.get(address).is_some_and(Server::clear_ended_loop)
     }
 
     /// Marks a server as unresponsive. Returns whether that is a change.
@@ -305,7 +305,7 @@ impl Servers {
         let Some(server) = self.get(address) else {
             return false;
         };
-        server.doubted_at = None;
+        server.liveness_probed_at = None;
         let is_new = server.trial_at.is_none();
         server.trial_at.get_or_insert(now + TRIAL_EVERY);
         is_new
@@ -324,9 +324,9 @@ impl Servers {
             Some(probe) => probe.sent + PROBE_EVERY <= now && server.is_used,
         };
         let server = self.0.iter_mut().find(is_due)?;
-        let is_well = server.end_returns();
+        let has_stopped_looping = server.clear_ended_loop();
         server.is_used = false;
-        Some((server.address, server.probe(now, rng), is_well))
+        Some((server.address, server.probe(now, rng), has_stopped_looping))
     }
 
     /// If a client's query is one of our probes, records that its server sends queries back from that client's address.
