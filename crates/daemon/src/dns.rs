@@ -83,6 +83,7 @@ impl Sockets {
     }
 }
 
+/// Opens the TCP listener, or takes the one inherited from the previous daemon.
 fn listener(address: SocketAddr) -> anyhow::Result<std::net::TcpListener> {
     let inherited = linux::socket::inherited::take_tcp(address);
     let listener = match inherited {
@@ -114,7 +115,7 @@ struct PublishedState {
     tried: Vec<IpAddr>,
     /// The upstream resolvers and their health.
     upstream: Vec<(SocketAddr, ServerHealth)>,
-    /// Those of them that are dead.
+    /// The upstream resolvers that are considered dead.
     dead: Vec<SocketAddr>,
     /// Why the server cannot listen.
     listen_error: Option<String>,

@@ -36,15 +36,16 @@ const HANDOVER_FILE: &str = "weft.flows.json";
 /// The flows of this host.
 pub(crate) struct Flows {
     reader: Arc<tokio::sync::Mutex<Reader>>,
-    /// It is locked only briefly, because the DNS server and the driver write to it.
+    /// Maps addresses to names. Lock it only briefly, because the DNS server and the cluster driver write to it.
     directory: Arc<Mutex<Directory>>,
+    /// The DNS queries and relayed connections that the daemon has counted since the last reading.
     handled: Mutex<Handled>,
-    /// Set when it starts.
+    /// Set by [`start`](Self::start).
     sources: OnceLock<Sources>,
     /// Held while the endpoints are listed for the directory.
     listing: Mutex<()>,
     /// Signalled when a container has lost an address.
-    has_ended: Notify,
+    address_released: Notify,
     /// Why connections are not counted.
     failure: Mutex<Option<String>>,
     handover_file: PathBuf,
@@ -79,7 +80,7 @@ impl Flows {
             handled: Mutex::default(),
             sources: OnceLock::new(),
             listing: Mutex::default(),
-            has_ended: Notify::new(),
+            address_released: Notify::new(),
             failure: Mutex::default(),
             handover_file,
         }))
@@ -101,12 +102,13 @@ impl Flows {
     async fn keep_reading(self: Arc<Self>) {
         loop {
             tokio::select! {
-                () = self.has_ended.notified() => {}
+                () = self.address_released.notified() => {}
                 () = sleep(READ_PERIOD) => {}
             }
             let began = clock::now();
             self.read().await;
-            // Full sets and many short containers must not keep a core busy.
+            // The pause limits the CPU usage when the nftables sets are full, or when many short-lived containers
+            // trigger readings.
             sleep(((clock::now() - began) * 4).min(READ_PERIOD)).await;
         }
     }
@@ -137,7 +139,7 @@ impl Flows {
         task::run_blocking(move || work(&mut reader)).await
     }
 
-    /// Returns a page of this host's rows. The first is as current as the kernel.
+    /// Returns a page of this host's rows. A request for the first page reads the kernel's counters first.
     pub(crate) async fn page(self: &Arc<Self>, request: PageRequest) -> Page {
         let mut holders = Vec::new();
         if request.from.is_none() {
@@ -148,7 +150,7 @@ impl Flows {
         Page { holders, ..page }
     }
 
-    /// Writes the rows for a successor. It goes on without them if that fails.
+    /// Saves the rows for the next daemon. If that fails, the next daemon starts without them.
     pub(crate) async fn hand_over(self: &Arc<Self>) {
         self.read().await;
         let this = Arc::clone(self);

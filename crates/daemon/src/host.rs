@@ -247,6 +247,7 @@ pub struct Host {
     /// The names of all bridges, and the number of ports on Weft's.
     bridges: BTreeSet<String>,
     port_count: usize,
+    /// The health conditions that the reconciler has found.
     troubles: Troubles,
     containers: Containers,
     /// The check inside all containers, which a loss of notifications makes dirty.
@@ -265,7 +266,7 @@ impl Host {
             services,
         } = config;
         if bridge.calls_iptables {
-            // Network policy and the flows report a failure.
+            // If the module cannot be loaded, network policy and flow recording report that.
             linux::netfilter::bridge_netfilter::load();
         }
 
@@ -406,6 +407,7 @@ impl Host {
         Ok(outcomes)
     }
 
+    /// Records the names of all bridges, and the number of ports on Weft's bridge.
     fn note_bridges(&mut self, Observed { links, .. }: &Observed) {
         let mut bridges = links.iter().filter(|link| link.kind == LinkKind::Bridge);
         self.bridges = bridges.clone().map(|link| link.name.clone()).collect();
@@ -418,6 +420,7 @@ impl Host {
         });
     }
 
+    /// Publishes the ids of the endpoints that have an interface.
     fn publish_plugged(&self, observed: &Observed) {
         let labels = observed.links.iter().filter_map(|link| link.label.as_ref());
         let mut plugged: BTreeSet<EndpointId> = labels.map(IfaliasTag::id).collect();

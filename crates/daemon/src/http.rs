@@ -75,7 +75,8 @@ pub(crate) fn policy_metrics_only(api: Arc<Api>) -> Router {
     finish(status::policy_metrics_route(), api)
 }
 
-/// Authorises each request before any of the routes' own layers sees it. Only those of the control listener read a body.
+/// Adds authorisation as the outermost layer, so that it runs before the routes' own layers. Only
+/// the control listener's routes read a request body.
 fn finish(routes: Router<Arc<Api>>, api: Arc<Api>) -> Router {
     routes
         .route_layer(from_fn(control::check))

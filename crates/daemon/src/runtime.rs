@@ -25,9 +25,9 @@ use kubernetes::Kubernetes;
 pub(crate) struct Runtimes {
     docker: Option<DockerRuntime>,
     pub(crate) kubernetes: Option<Arc<Kubernetes>>,
-    /// The enforcement of the rules that their containers have, outside Kubernetes. It is set once the state is open.
+    /// Enforces network policy for containers outside Kubernetes. It is set once the state store is open.
     pub(crate) policy: Option<Arc<ContainerPolicy>>,
-    /// The counting of their connections, which is set at the same time.
+    /// Counts the connections of containers. It is set together with `policy`.
     pub(crate) flows: Option<Arc<Flows>>,
 }
 
@@ -42,7 +42,7 @@ impl Runtimes {
         })
     }
 
-    /// Binds their sockets, which do not serve yet.
+    /// Binds the runtimes' sockets, which do not serve yet.
     pub(crate) async fn bind(&mut self, config: &Config) -> anyhow::Result<()> {
         if let Some(docker) = &mut self.docker {
             docker.bind(config).await?;
@@ -58,7 +58,7 @@ impl Runtimes {
             .collect()
     }
 
-    /// Returns who takes part in the admission of new containers and pods.
+    /// Returns the network policy that admits new containers and pods, and the observers of those admissions.
     pub(crate) fn for_admission(&self) -> Gate {
         let policy = match &self.policy {
             Some(policy) => policy.for_admission(),
@@ -79,7 +79,7 @@ impl Runtimes {
             .collect()
     }
 
-    /// Returns their parts of the status.
+    /// Returns the sources of the runtimes' sections in the status report.
     pub(crate) fn for_status(&self) -> Vec<Arc<dyn RuntimeSource>> {
         let kubernetes = self
             .kubernetes
@@ -98,7 +98,7 @@ impl Runtimes {
             .collect()
     }
 
-    /// Returns their routes in the control API.
+    /// Returns the runtimes' routes in the control API.
     pub(crate) fn routes(&self) -> Router {
         let policies = self
             .kubernetes

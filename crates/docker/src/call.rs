@@ -4,7 +4,7 @@ use serde::Serialize;
 
 use crate::object::Object;
 
-/// What a rewritten description calls Weft's network among those of a container.
+/// The name of Weft's network among a container's networks in a rewritten inspect response.
 pub const INSPECT_NETWORK: &str = "weave";
 /// The first API version in which a container is created for a platform.
 const CREATES_FOR_PLATFORM: Version = (1, 41);
@@ -30,7 +30,7 @@ pub enum Call {
     Restart(String),
     /// The description of a container.
     Inspect(String),
-    /// An image of a container.
+    /// The creation of an image from a container (`docker commit`).
     Commit(String),
     /// The description of a process that `exec` started.
     InspectExec(String),
@@ -47,7 +47,8 @@ pub struct CreateQuery {
     pub platform: Option<Platform>,
 }
 
-/// The operating system and processor that an image is for. It serialises as the Engine takes it when an image is inspected.
+/// The operating system and processor that an image is for. It serialises as the Engine takes it when an image is
+/// inspected.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Platform {
     os: String,
@@ -57,7 +58,8 @@ pub struct Platform {
 }
 
 impl Platform {
-    /// Parses `OS/ARCHITECTURE[/VARIANT]` or an architecture alone. The Engine normalises the parts, and reports what is malformed.
+    /// Parses `OS/ARCHITECTURE[/VARIANT]` or an architecture alone. The Engine normalises the parts, and reports what
+    /// is malformed.
     fn parse(text: &str) -> Option<Self> {
         let text = text.to_ascii_lowercase();
         let (os, architecture, variant) = match Vec::from_iter(text.split('/'))[..] {
@@ -77,7 +79,7 @@ impl Platform {
         })
     }
 
-    /// Returns whether it has an architecture that images call by this name.
+    /// Returns whether the platform's architecture is `name`, which is spelled as in images, such as `amd64`.
     pub fn has_architecture(&self, name: &str) -> bool {
         let own = match self.architecture.as_str() {
             "x86_64" | "x86-64" => "amd64",

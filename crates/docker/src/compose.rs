@@ -1,4 +1,5 @@
-//! Compose projects that span hosts: which services a host runs, and which storage they use (docs/internals/compose.md).
+//! Compose projects that span hosts: which services a host runs, and which storage they use
+//! (docs/internals/compose.md).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,9 +16,9 @@ pub const CONFIG_HASH_LABEL: &str = "com.docker.compose.config-hash";
 /// The directory of the project's file.
 pub const WORKING_DIR_LABEL: &str = "com.docker.compose.project.working_dir";
 
-/// The proxy sets this label to `true` on the containers of a listed project.
+/// The proxy sets this label to `true` on the containers of a project that `--compose-projects` lists.
 pub const LISTED_LABEL: &str = "weft.compose.listed";
-/// The proxy records their [`Storage`] in this label, as a JSON list.
+/// The proxy records the [`Storage`] of those containers in this label, as a JSON list.
 pub const STORAGE_LABEL: &str = "weft.compose.storage";
 
 /// A project's name is one label of a DNS name.
@@ -26,11 +27,11 @@ const PROJECT_BYTES_MAX: usize = 63;
 /// The Compose service to which a container belongs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Service {
-    /// The name of its project.
+    /// The name of the service's project.
     pub project: String,
-    /// Its name in the project's file.
+    /// The service's name in the Compose file.
     pub name: String,
-    /// Whether the container is one of `compose run`, or a hook's.
+    /// Whether the container was created by `compose run`, or for a hook such as `pre_start`.
     pub is_one_off: bool,
 }
 
@@ -43,12 +44,14 @@ impl Service {
         })
     }
 
-    /// Returns the service of a container that may be a hook's, such as `pre_start`. Compose gives it fewer labels than any other,
-    /// and only those that an image it has built has too.
+    /// Returns the service of a container that may run a hook, such as `pre_start`. Compose gives a hook's container
+    /// only the labels that it also puts on the images that it builds. The labels alone therefore cannot tell a hook
+    /// from a plain container of such an image.
     pub fn of_possible_hook(labels: &BTreeMap<String, String>) -> Option<Self> {
         Self::claimed_by(labels).filter(|_| !labels.contains_key(ONE_OFF_LABEL))
     }
 
+    /// Returns the service that the project and service labels name, marked as one-off.
     fn claimed_by(labels: &BTreeMap<String, String>) -> Option<Self> {
         let project = labels.get(PROJECT_LABEL).filter(|name| is_project(name))?;
         let name = labels.get(SERVICE_LABEL).filter(|name| is_service(name))?;
@@ -98,21 +101,24 @@ impl Storage {
     }
 }
 
-/// The projects that span hosts, each with the services that this host runs.
+/// The Compose projects that span hosts, each with the services that this host runs. A project that is named here is
+/// called "listed".
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Listing {
+    /// This host's services, by project (`--compose-projects`).
     services: BTreeMap<String, BTreeSet<String>>,
+    /// The storage that the operator shares or copies between hosts, by project (`--compose-shared`).
     shared: BTreeMap<String, BTreeSet<String>>,
 }
 
 /// What a [`Listing`] says of a service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
-    /// Its project is not listed.
+    /// The service's project is not in `--compose-projects`.
     Unlisted,
-    /// It runs on this host.
+    /// The service runs on this host.
     Here,
-    /// Its project is listed without it.
+    /// `--compose-projects` names the project but not this service, so the service belongs on another host.
     Elsewhere,
 }
 
@@ -211,9 +217,11 @@ pub(crate) fn without_final_slash(path: &str) -> &str {
         .unwrap_or(path)
 }
 
-/// Returns the short names that a container of `local` shares with a container of another project, each with those projects.
+/// Returns the short names that a container of `local` shares with a container of another project, each with those
+/// projects.
 ///
-/// `names` has the DNS names of all containers on all hosts, without the domain. `local` has the projects of this host's.
+/// `names` has the DNS names of all containers on all hosts, without the domain. `local` maps the ids of this host's
+/// containers to their projects.
 pub fn ambiguous_names<'a>(
     names: &BTreeMap<&'a str, BTreeSet<&'a str>>,
     local: &BTreeMap<String, String>,

@@ -25,13 +25,13 @@ pub struct Container {
     pub id: String,
     /// Name without the slash.
     pub name: String,
-    /// Its first process, while it runs.
+    /// The PID of the container's first process, while it runs.
     pub pid: Option<u32>,
     /// The host name that its processes see.
     pub host_name: String,
     /// The domain of that name; may be empty.
     pub domain: String,
-    /// Names that its user added.
+    /// The `--add-host` entries.
     pub extra_hosts: Vec<String>,
     /// The file that Docker Engine mounts as its `/etc/hosts`; empty if there is none.
     pub hosts_path: String,
@@ -49,7 +49,7 @@ pub struct Container {
     pub is_healthy: Option<bool>,
     /// Whether its user has turned IPv6 off with `--sysctl`.
     pub disables_ipv6: bool,
-    /// Whether that applies to all its interfaces.
+    /// Whether IPv6 is turned off for all of the container's interfaces.
     pub disables_all_ipv6: bool,
     /// Whether the proxy has created it. An image can have the wait program's entry point, but not its mount.
     pub is_from_proxy: bool,
@@ -281,8 +281,9 @@ impl Container {
         self.network_mode == "none"
     }
 
-    /// Returns whether the proxy has taken it off Docker's bridge, as it does with a container that has rules. An earlier proxy
-    /// has not recorded whether it did.
+    /// Returns whether the proxy has taken the container off Docker's bridge, as it does if the container has policy
+    /// rules. Earlier releases did not set [`NETWORK_MODE_LABEL`], so a container without that label counts as taken
+    /// off.
     pub fn has_left_docker_network(&self) -> bool {
         self.is_from_proxy
             && self.has_no_docker_network()
@@ -299,15 +300,16 @@ impl Container {
         self.network_mode.strip_prefix("container:")
     }
 
-    /// Returns its service, if the proxy has created it for a listed Compose project.
+    /// Returns the container's service, if the proxy has created it for a project in `--compose-projects`.
     pub fn listed_service(&self) -> Option<&Service> {
         self.service
             .as_ref()
             .filter(|_| self.label(LISTED_LABEL) == Some("true"))
     }
 
-    /// Returns whether it is of a listed project, and gets Weft's interface beside those of its own networks.
-    pub fn joins_beside(&self) -> bool {
+    /// Returns whether the container keeps its Docker networks and gets Weft's interface in addition. That is so if
+    /// the proxy attaches it and its project is in `--compose-projects`.
+    pub fn keeps_own_networks(&self) -> bool {
         self.is_from_proxy && self.listed_service().is_some()
     }
 
@@ -369,8 +371,8 @@ impl Container {
         names
     }
 
-    /// Returns the names that a Compose container has in its project: for its name, its host name, its service, and its aliases in
-    /// these endpoints.
+    /// Returns the names that a Compose container has in its project: for its name, its host name, its service, and
+    /// its aliases in these endpoints.
     pub fn project_names(&self, endpoints: &[Endpoint], domain: &str) -> Vec<String> {
         let Some(service) = &self.service else {
             return Vec::new();
@@ -390,7 +392,8 @@ impl Container {
             .collect()
     }
 
-    /// Returns the names of its service, if it is a container of `compose run`. It has their rights, but does not answer for them.
+    /// For a container of `compose run`, returns the DNS names of its service. Policy rules that refer to those names
+    /// also match this container, but DNS does not return its address for them.
     pub fn withheld_names(&self, domain: &str) -> Vec<String> {
         let Some(service) = self.service.as_ref().filter(|service| service.is_one_off) else {
             return Vec::new();
@@ -412,9 +415,10 @@ impl Container {
         all.filter(move |alias| !is_implied(alias))
     }
 
-    /// Returns the addresses that it asks for, or why it is not attached.
+    /// Returns the addresses that the container requests, or why it is not attached. `gives_unasked` is whether a
+    /// container without `WEAVE_CIDR` gets an address.
     pub fn addresses(&self, gives_unasked: bool) -> Result<Vec<String>, Exclusion> {
-        if self.joins_beside() {
+        if self.keeps_own_networks() {
             return membership::addresses("bridge", &self.variables, true);
         }
         membership::addresses(&self.network_mode, &self.variables, gives_unasked)
@@ -423,12 +427,13 @@ impl Container {
 
 /// Recognises a hook's container among those that share another's volumes.
 fn service_of_hook(labels: &BTreeMap<String, String>, endpoints: &[Endpoint]) -> Option<Service> {
-    // The proxy labels it as one of `compose run`, but those have a hash.
+    // The proxy labels a hook's container like one of `compose run`. Only the latter has a configuration hash.
     if let Some(service) = Service::from_labels(labels) {
         return (service.is_one_off && !labels.contains_key(CONFIG_HASH_LABEL)).then_some(service);
     }
 
-    // Without the proxy it keeps the service's alias, which no image can give.
+    // A hook's container that bypassed the proxy still has the service's name as a network alias. That tells it from a
+    // container that has only inherited the labels from its image.
     let service = Service::of_possible_hook(labels)?;
     let mut aliases = endpoints
         .iter()

@@ -40,7 +40,7 @@ impl<'a> Request<'a> {
         }
     }
 
-    /// Returns the filters that it takes.
+    /// Returns the names of the filters that this request accepts.
     const fn filter_names(self) -> &'static [&'static str] {
         match self {
             Self::List => &["label", "name", "status"],
@@ -91,7 +91,7 @@ impl Filters {
         Ok(Self(filters))
     }
 
-    /// Returns whether they select a running container.
+    /// Returns whether the filters match a running container with this name and these labels.
     pub fn select(&self, name: &str, labels: &BTreeMap<String, String>) -> bool {
         let has_label = |wanted: &String| match wanted.split_once('=') {
             Some((key, value)) => labels.get(key).is_some_and(|own| own == value),

@@ -146,6 +146,7 @@ pub fn response(bytes: &[u8], method: &str) -> Result<Option<(Response, usize)>,
     Ok(Some((Response { status, body }, length)))
 }
 
+/// Returns `None` for a head that is incomplete, or an error if it has reached the size limit.
 fn unfinished<T>(bytes: &[u8]) -> Result<Option<T>, FramingError> {
     if bytes.len() >= HEAD_BYTES_MAX {
         return Err(FramingError::HeadTooLarge);

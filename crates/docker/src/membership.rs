@@ -8,11 +8,12 @@ const VARIABLE: &str = "WEAVE_CIDR=";
 /// Why a container is not attached.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Exclusion {
-    /// It shares another's network or has one of its own.
+    /// The container shares a network namespace, or is on a user-defined Docker network. The value is its network
+    /// mode.
     Network(String),
-    /// It sets `WEAVE_CIDR=none`.
+    /// The container sets `WEAVE_CIDR=none`.
     Asked,
-    /// It requests no address, and the proxy allocates none by default.
+    /// The container requests no address, and the proxy allocates none by default.
     NoAddress,
 }
 

@@ -61,7 +61,8 @@ pub struct Member {
 }
 
 impl Network {
-    /// Returns the host's address at which a bridge network publishes the ports that name none, unless that is every address.
+    /// Returns the host address on which a bridge network publishes a port if the user specifies no address. Returns
+    /// `None` if that is the wildcard address.
     pub fn default_port_address(&self) -> Option<IpAddr> {
         let text = self
             .options

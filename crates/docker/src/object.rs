@@ -80,7 +80,7 @@ impl Object {
         Ok(self.read(field, "object")?.unwrap_or_default())
     }
 
-    /// Returns a list of objects in it; an empty one if there is none.
+    /// Returns a field that is a list of objects, or an empty list if it is absent.
     pub fn objects(&self, field: &str) -> Result<Vec<Self>, WrongType> {
         Ok(self.read(field, "array of objects")?.unwrap_or_default())
     }
@@ -95,7 +95,7 @@ impl Object {
         Ok(self.read(field, "string")?.unwrap_or_default())
     }
 
-    /// Returns a boolean in it; `false` if there is none.
+    /// Returns a boolean field, or `false` if it is absent.
     pub fn switch(&self, field: &str) -> Result<bool, WrongType> {
         Ok(self.read(field, "boolean")?.unwrap_or_default())
     }

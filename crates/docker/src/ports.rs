@@ -11,7 +11,7 @@ const TCP: u8 = 6;
 const UDP: u8 = 17;
 const SCTP: u8 = 132;
 
-/// One port of the host that is to lead to a container.
+/// A port of the host that is forwarded to a port of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Binding {
     /// `tcp`, `udp` or `sctp`.
@@ -61,8 +61,8 @@ impl From<DriverBinding> for Binding {
     }
 }
 
-/// Returns the bindings of a container. Those of the `exposed` ports that have none get any port of the host. Docker Engine
-/// has checked their form.
+/// Returns the port bindings of a container. An `exposed` port without a binding gets any free port of the host.
+/// Docker Engine has already validated the syntax.
 pub(crate) fn bindings(
     mut given: BTreeMap<String, Option<Vec<HostPort>>>,
     exposed: BTreeMap<String, IgnoredAny>,

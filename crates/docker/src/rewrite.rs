@@ -16,7 +16,7 @@ pub use compose::Mount;
 pub use create::{Creation, Image, Joined, add_warning};
 pub use error::RewriteError;
 pub use injection::{Injection, Names};
-pub use inspect::{Address, connects_described_entry, inspect, inspect_exec};
+pub use inspect::{Address, connects_copied_entry, inspect, inspect_exec};
 pub use mount::check_shared_volumes;
 pub use start::start;
 

@@ -11,21 +11,23 @@ use wire::IpFamilies;
 
 use crate::Nodes;
 
-/// How long a holder or a name is remembered after its end. The counters are read much more often.
+/// How long a container or a DNS name is remembered after it is gone. The counters are read much more often.
 const RETENTION: Duration = Duration::from_secs(30);
-/// How late a new holder may be noticed.
+/// How long after a container gets an address the directory may learn of it.
 const DETECTION_DELAY: Duration = Duration::from_millis(50);
-/// How long before a holder was noticed a lookup may have been made to count as that holder's.
+/// A DNS query is attributed to a container if it was made at most this long before the directory learned of the
+/// container.
 const LOOKUP_TOLERANCE: Duration = Duration::from_secs(1);
 /// The length of a short container id, in hexadecimal digits.
 const SHORT_ID_DIGITS: usize = 12;
-/// The most looked-up addresses in each of two generations, and the most names for one of them.
+/// The most resolved addresses in each of the two generations of [`Directory::lookups`].
 const LOOKUPS_MAX: usize = 16_384;
+/// The most domain names that are kept for one client and resolved address.
 const DOMAINS_MAX: usize = 8;
 /// The most holders that a page lists.
 const LISTED_MAX: usize = 256;
 
-/// An address of a container or pod on this host.
+/// A container or pod on this host, with one of its addresses.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Holder {
     /// The id of its endpoint.
@@ -36,8 +38,9 @@ pub struct Holder {
     pub mac: Option<[u8; 6]>,
     /// Its kind, name and labels. The name is empty until the runtime has reported it.
     pub end: End,
-    /// Whether it has no runtime, so that its DNS name is the better one.
-    pub is_bare: bool,
+    /// Whether no container runtime manages the endpoint. Then its DNS name is preferred to the name in `end`.
+    #[serde(rename = "is_bare")]
+    pub has_no_runtime: bool,
 }
 
 /// The period in which one holder has an address.
@@ -68,9 +71,9 @@ struct Lookups(
 /// The names of addresses, now and a moment ago.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Directory {
-    /// Oldest first.
+    /// The containers that have or recently had each address, oldest first.
     tenures: BTreeMap<Ipv4Addr, Vec<Tenure>>,
-    /// The newer generation comes first.
+    /// The recent DNS responses in two generations, the newer first. When the newer is full, it replaces the older.
     lookups: [Lookups; 2],
     #[serde(skip)]
     names: BTreeMap<Ipv4Addr, Names>,
@@ -94,7 +97,8 @@ impl Directory {
         self.nodes = nodes.ends();
     }
 
-    /// Sets all current holders. The others have ended. Returns whether any has just done so.
+    /// Sets all containers that have an address now, and marks all others as ended. Returns whether this call has
+    /// marked any.
     pub fn set_holders(&mut self, holders: Vec<Holder>, now: Duration) -> bool {
         let mut current = BTreeSet::new();
         for holder in holders {
@@ -119,6 +123,7 @@ impl Directory {
             .any(|tenure| tenure.until == Some(now))
     }
 
+    /// Updates the record of a known container, or starts a new tenure of the address.
     fn update_holder(&mut self, mut holder: Holder, now: Duration) {
         let names = match self.names.get(&holder.address) {
             Some(names) => names.live.clone(),
@@ -146,11 +151,12 @@ impl Directory {
             });
         };
 
-        // A container that ends loses its interface and its runtime's report before its address.
+        // When a container stops, its interface and its runtime's metadata disappear before its address is released.
+        // So the last known MAC address and name are kept.
         holder.mac = holder.mac.or(known.holder.mac);
         if holder.end.name.is_empty() {
             holder.end = known.holder.end.clone();
-            holder.is_bare = known.holder.is_bare;
+            holder.has_no_runtime = known.holder.has_no_runtime;
         }
 
         known.holder = holder;
@@ -174,7 +180,8 @@ impl Directory {
         names.live.push(name.to_owned());
         names.former = None;
 
-        // A holder that has lost all its names may have ended unnoticed, so it does not get the new one.
+        // If the container has lost all its DNS names, it may have stopped without the directory knowing yet. The new
+        // name then belongs to its successor, so the container does not get it.
         if let Some(tenures) = self.tenures.get_mut(&address)
             && let Some(tenure) = tenures.last_mut()
             && tenure.until.is_none()
@@ -250,7 +257,8 @@ impl Directory {
                 .iter()
                 .find_map(|generation| generation.0.get(&key));
 
-            // The lookups of an earlier holder do not count. This one may have been noticed late.
+            // The DNS queries of an earlier container with this address do not count. The tolerance is needed because
+            // the current container may have sent queries before the directory learned of it.
             let mut lookups = lookups
                 .into_iter()
                 .flatten()
@@ -338,12 +346,14 @@ impl Directory {
         sender.or_else(|| tenures.iter().filter(had_begun).find(had_not_ended))
     }
 
+    /// Returns the end for a local container or pod, with the best of its names.
     fn describe(&self, Tenure { holder, names, .. }: &Tenure) -> End {
         let mut end = holder.end.clone();
         if end.kind == Kind::Container {
             let named = self.named(names, &end.name);
             end.dns_names = named.dns_names;
-            let is_better = holder.is_bare || end.name.is_empty() || !named.containers.is_empty();
+            let is_better =
+                holder.has_no_runtime || end.name.is_empty() || !named.containers.is_empty();
             if !named.name.is_empty() && is_better {
                 end.name = named.name;
                 end.containers = named.containers;

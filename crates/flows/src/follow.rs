@@ -71,7 +71,8 @@ impl Follower {
         flows: &'a Flows,
         [asked, answered]: [Duration; 2],
     ) -> Vec<Update<'a>> {
-        // While a host is missing, totals are too low. They must not count again when it returns.
+        // While a host does not respond, the totals lack its connections. The higher totals are remembered, so that
+        // those connections are not reported as new when the host returns.
         let is_complete = self.record_hosts(&flows.hosts);
 
         // Flows with an unchanged key are taken out first, so that only vanished ones remain to be matched by address.

@@ -7,8 +7,9 @@ use api::v1::flows::{End, Flow, Kind, Verdict};
 
 use crate::text;
 
-/// The most flows in a picture, and the most characters of a name.
+/// The most flows in a picture.
 const FLOWS_MAX: usize = 400;
+/// The most characters that are shown of a name.
 const NAME_CHARS_MAX: usize = 48;
 /// The height of a row, the width of a character, and the widths of the margin and of the space for the lines, in pixels.
 const ROW: usize = 24;

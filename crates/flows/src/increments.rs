@@ -13,14 +13,14 @@ const TOLERANCE: Duration = Duration::from_secs(1);
 /// An element's tuple and MAC address.
 type Element = (Tuple, Option<[u8; 6]>);
 
-/// What one element has gained.
+/// The increase of one nftables set element's counter between two readings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Increment {
     /// What it counts.
     pub tuple: Tuple,
     /// The client's MAC address, if the key has one.
     pub mac: Option<[u8; 6]>,
-    /// The gain.
+    /// The increase, in packets or bytes.
     pub count: u64,
     /// The time of its last packet.
     pub at: Duration,
@@ -29,6 +29,7 @@ pub struct Increment {
 /// The last reading of one counter.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Increments {
+    /// The id of the nftables table. A new id means that the counters have restarted from zero.
     table: Option<u64>,
     /// Each element's count, and the time of its last packet.
     #[serde(with = "crate::as_pairs")]

@@ -11,14 +11,16 @@ use serde::{Deserialize, Serialize};
 
 use crate::increments::Increment;
 
-/// The most rows, and the most of one client. All outside clients count as one.
+/// The most rows in the ledger.
 pub(crate) const ROWS_MAX: usize = 65_536;
+/// The most rows of one client. All outside clients count as one.
 pub(crate) const CLIENT_ROWS_MAX: usize = 1000;
 /// How long an idle row is kept. That covers a weekly job.
 const RETENTION: Duration = Duration::from_hours(8 * 24);
 /// The number of hours for which a row has separate counts.
 const HOURS: u64 = 24;
-/// The size of a page as JSON. A reply may have 256 KiB, and the holders take up to a third of that.
+/// The size of a page as JSON. A reply may have 256 KiB, and the list of current containers (`Page::holders`) takes
+/// up to a third of that.
 const PAGE_BYTES_MAX: usize = 128 << 10;
 /// The start of Linux's default range of ephemeral ports.
 const EPHEMERAL_PORT: u16 = 32_768;
@@ -45,15 +47,19 @@ struct Client {
     is_for_lookups: bool,
 }
 
+/// The counts for one tuple, pair of ends and verdict.
 #[derive(Debug, Serialize, Deserialize)]
 struct Row {
     /// The client and the server.
     ends: [Arc<Party>; 2],
     verdict: Verdict,
+    /// The time of the first count.
     first: Duration,
+    /// The time of the last packet.
     last: Duration,
-    /// The connections and the bytes: in all, and in each hour of the last day that had any.
+    /// The connections and the bytes since the row was created.
     total: [u64; 2],
+    /// The connections and the bytes in each hour of the last day that had any, with the number of the hour.
     hours: Vec<(u64, [u64; 2])>,
 }
 
@@ -63,6 +69,7 @@ pub struct Ledger {
     /// By their tuple and a serial number.
     #[serde(with = "crate::as_pairs")]
     rows: BTreeMap<(Tuple, u64), Row>,
+    /// The serial number of the newest row.
     serial: u64,
     /// The time from which on nothing is missing.
     complete_since: Duration,
@@ -75,6 +82,7 @@ pub struct Ledger {
     /// One copy of each party.
     #[serde(skip)]
     parties: BTreeSet<Arc<Party>>,
+    /// When idle rows are next removed.
     #[serde(skip)]
     sweep_at: Duration,
 }
@@ -96,6 +104,7 @@ const fn unspecified(like: IpAddr) -> IpAddr {
     }
 }
 
+/// Returns the party that stands for all the ends that were merged because of a limit.
 fn others(is_local: bool) -> Party {
     let end = End {
         kind: Kind::Others,
@@ -212,7 +221,8 @@ impl Ledger {
         verdict: Verdict,
         counts: [u64; 2],
     ) {
-        // The kernel's merged key says nothing of the server. If the client is elsewhere, the server is here.
+        // Beyond a client's rate limit, the kernel counts its connections under one key without a server address. If
+        // that client is on another host, the packets can only have come here for a local server.
         to.is_local |= to.end.kind == Kind::Others && !from.is_local;
 
         // The bridge floods some frames to hosts that have neither end.
@@ -309,7 +319,7 @@ impl Ledger {
         }
     }
 
-    /// Returns a page, without its holders.
+    /// Returns a page of rows. The caller fills in `Page::holders`.
     pub fn page(&self, request: PageRequest, now: Duration) -> Page {
         let since = request
             .since_secs

@@ -9,8 +9,9 @@ use wire::ethernet::protocol::{ICMP, ICMPV6, TCP, UDP};
 
 use crate::Nodes;
 
-/// The most rows and parties of all hosts together, and the most holders of one page.
+/// The most rows and parties of all hosts together.
 const ITEMS_MAX: usize = 200_000;
+/// The most current containers (`Page::holders`) that are taken from one page.
 const HOLDERS_MAX: usize = 256;
 /// The limits of what is kept of an end.
 const ADDRESSES_MAX: usize = 256;
@@ -67,8 +68,9 @@ impl Row {
         self.server().is_local && !self.client().is_local
     }
 
-    /// Takes the bytes and the time of the last packet from the client's host. It reads its counters when a container ends,
-    /// so it tells the holders of an address apart better than the server's host.
+    /// Takes the bytes and the time of the last packet from the row of the client's host. That host reads its
+    /// counters whenever a container ends. So if several containers had the address in turn, it attributes the
+    /// traffic more exactly than the server's host.
     fn take_traffic_from_sender(&mut self, rows: &[&Self]) {
         let mut sent_rows = rows.iter().filter(|row| row.was_sent());
         if let (Some(sent), None) = (sent_rows.next(), sent_rows.next())
@@ -84,23 +86,27 @@ fn connections<'a>(rows: impl Iterator<Item = &'a Row>) -> u64 {
     rows.map(|row| row.connections).fold(0, u64::saturating_add)
 }
 
-/// Each host decides for itself when a client has too many rows. These connections have a separate row on only one host,
-/// and are in a merged row on the other.
+/// A host merges a client's further connections into one row when that client has too many rows, and each host
+/// decides that for itself. This counts the connections that have a separate row on one host and are in the merged
+/// row on the other.
 #[derive(Default, Clone, Copy)]
 struct Overlap {
+    /// The connections with a separate row only on the client's host.
     only_sent: u64,
+    /// The connections with a separate row only on the server's host.
     only_arrived: u64,
 }
 
-/// Collects pages.
+/// Collects the pages of all hosts, and merges their rows into flows.
 #[derive(Default)]
 pub struct Merger {
     rows: BTreeMap<Tuple, Vec<Row>>,
     /// The ends that their own hosts have named, by address and MAC address.
     owners: BTreeMap<(IpAddr, Mac), Arc<Party>>,
-    /// The current holder of each address, with the seconds for which it has had the address.
+    /// The container that has each address now, and for how many seconds it has had the address.
     holders: BTreeMap<IpAddr, (Arc<Party>, u64)>,
     nodes: BTreeMap<IpAddr, End>,
+    /// The number of rows and parties so far, which [`ITEMS_MAX`] limits.
     items: usize,
 }
 
@@ -125,7 +131,8 @@ fn bounded(mut end: End) -> End {
         .take(NAMES_MAX)
         .collect();
 
-    // A part of the labels would select more pods.
+    // Labels are kept completely or not at all, because a suggested selector with only some of them would match more
+    // pods.
     if end.labels.len() > NAMES_MAX
         || !end
             .labels
@@ -217,7 +224,8 @@ impl Merger {
     pub fn finish(self) -> Vec<Flow> {
         let mut flows = BTreeMap::new();
         for (&tuple, rows) in &self.rows {
-            // The names come first, because the choice below drops rows that know them.
+            // The ends are named before duplicate rows are dropped, because a dropped row may be the only one that
+            // has a name.
             let witnesses = [CLIENT, SERVER].map(|side| {
                 let local = rows
                     .iter()
@@ -233,9 +241,9 @@ impl Merger {
                     (ends, row.clone())
                 });
                 let mut kept = if tuple.1.is_unspecified() {
-                    merged_once_each(named.collect(), self.overlap(tuple, mac))
+                    deduplicate_merged(named.collect(), self.overlap(tuple, mac))
                 } else {
-                    once_each(named.collect())
+                    deduplicate(named.collect())
                 };
 
                 if let [(_, only)] = &mut kept[..]
@@ -253,8 +261,8 @@ impl Merger {
         without_implied_lookups(flows.into_values().collect())
     }
 
-    /// Divides the rows of a tuple among the holders of the client's address, by their MAC addresses. They stay together if
-    /// a packet was routed, and so has lost its MAC address.
+    /// Groups the rows of a tuple by the client's MAC address, which distinguishes containers that had the same IP
+    /// address in turn. All rows stay in one group if a packet was routed, and so has lost its source MAC address.
     fn by_client<'a>(&self, tuple: Tuple, rows: &'a [Row]) -> BTreeMap<Option<Mac>, Vec<&'a Row>> {
         let is_client = |mac| self.owners.contains_key(&(tuple.0, mac));
         let mut counted = rows
@@ -275,7 +283,8 @@ impl Merger {
         clients
     }
 
-    /// Compares the separate rows of a client on its own host and on those of its servers. They follow its `merged` tuple.
+    /// Compares the separate rows of a client on its own host with those on its servers' hosts. `merged` is the tuple
+    /// of the client's merged row, which sorts just before its other tuples.
     fn overlap(&self, merged: Tuple, mac: Option<Mac>) -> Overlap {
         let mut overlap = Overlap::default();
         let following = self.rows.range(merged..).skip(1);
@@ -359,9 +368,10 @@ fn without_implied_lookups(mut flows: Vec<Flow>) -> Vec<Flow> {
 /// A row with the best names of its client and its server.
 type Named<'a> = ([&'a End; 2], Row);
 
-/// Chooses among the rows of one tuple. The server's host has the last word on a connection, so its rows count. Those of the
-/// client's host count if there are no others or if it blocked the connection, and they say what its own audit found.
-fn once_each(rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
+/// Removes the duplicates among the rows of one tuple. The server's host makes the final decision about a connection,
+/// so its rows are kept. The rows of the client's host are kept if the server's host has none, or if the client's
+/// host blocked the connection. They also show which connections its egress audit would have blocked.
+fn deduplicate(rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
     let (sent, kept): (Vec<_>, Vec<_>) = rows.into_iter().partition(|(_, row)| row.was_sent());
     let mut arrived = kept
         .iter()
@@ -386,8 +396,9 @@ fn once_each(rows: Vec<Named<'_>>) -> Vec<Named<'_>> {
     }
 }
 
-/// Chooses among the merged rows of one client. Their connections went to many servers, of which only some may have reported them.
-fn merged_once_each(rows: Vec<Named<'_>>, overlap: Overlap) -> Vec<Named<'_>> {
+/// Removes the duplicates among the merged rows of one client. These connections went to many servers, and only some
+/// of the servers' hosts may have reported them.
+fn deduplicate_merged(rows: Vec<Named<'_>>, overlap: Overlap) -> Vec<Named<'_>> {
     let (sent, mut kept): (Vec<_>, Vec<_>) = rows.into_iter().partition(|(_, row)| row.was_sent());
 
     // The connections that the client's host lists separately must not count again in a server's merged row.

@@ -115,7 +115,8 @@ pub fn suggest(flows: &Flows, word: &str, since_secs: Option<u64>) -> Result<Sug
             containers::options(&observed, &lookups, flows.domain.as_deref(), notes);
     }
 
-    // YAML ends a comment at more characters than a terminal does.
+    // The notes are printed as YAML comments. YAML treats some non-ASCII characters as line breaks, so those could
+    // end the comment.
     let plain = |note: &String| note.replace(|c: char| !c.is_ascii() || c.is_ascii_control(), "?");
     suggestion.notes = suggestion.notes.iter().map(plain).collect();
     Ok(suggestion)
@@ -147,7 +148,8 @@ fn observed<'a>(
                 )
             };
 
-            // A client's merged flow may hide connections to this server.
+            // When a client has too many servers, they are merged into one flow to "(others)". The subject may be
+            // among them.
             let is_hidden = direction == Direction::Ingress && own.kind == Kind::Others;
             if !is_subject(own) && !is_hidden {
                 continue;

@@ -47,7 +47,7 @@ fn holder(number: u32) -> Holder {
             name: format!("c{number}"),
             ..End::default()
         },
-        is_bare: false,
+        has_no_runtime: false,
     }
 }
 

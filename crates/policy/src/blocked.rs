@@ -30,11 +30,13 @@ const IPV6_NEXT_HEADER_AT: usize = 6;
 const IPV6_SOURCE_AT: usize = 8;
 const TCP_FLAGS_AT: usize = 13;
 
+/// Returns the log prefix for connections that no policy allows.
 pub(crate) fn isolated_prefix(direction: Direction, is_audited: bool) -> String {
     let mode = if is_audited { " audit" } else { "" };
     format!("weft{mode} {direction}")
 }
 
+/// Returns the log prefix for spoofed or otherwise forbidden frames from a bridge port.
 pub(crate) fn forged_prefix(port: &str) -> String {
     format!("weft port {port}")
 }

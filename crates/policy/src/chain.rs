@@ -21,9 +21,11 @@ pub(crate) struct PolicyChain {
     pub(crate) rules: Arc<Vec<String>>,
     /// The rule by which a pod's chain calls this one.
     pub(crate) call: String,
+    /// The sets of selected pods that the rules use, by name.
     pub(crate) groups: BTreeMap<Name, Arc<Group>>,
+    /// The sets of address ranges (`ipBlock`) that the rules use, by name.
     pub(crate) blocks: BTreeMap<Name, Set>,
-    /// With a prefix, the set of each group has an IPv6 twin.
+    /// The pods' IPv6 prefix. If there is one, each group has a second set with the derived IPv6 addresses.
     pub(crate) prefix: Option<Ipv6Prefix>,
 }
 
@@ -183,6 +185,7 @@ pub(crate) fn group_name(group: &Group) -> Name {
     name_of(kind, group)
 }
 
+/// Returns the condition that a header field is in a set.
 fn lookup(field: &str, set: &str, is_ipv6: bool) -> Match {
     let family = if is_ipv6 { "ip6" } else { "ip" };
     (format!("{family} {field} @{set} "), Some(is_ipv6))

@@ -39,9 +39,10 @@ pub struct Compiler {
     pub(crate) bridges: Bridges,
     /// The addresses of this node's interfaces, with their pods. They overrule the API.
     pub(crate) own: BTreeMap<Ipv4Addr, Option<Arc<Pod>>>,
-    /// The last known pod of each interface. A pod can outlast its object, as when its mirror is deleted.
+    /// The last known pod of each interface. A pod can keep running after its API object is gone, as when the mirror
+    /// pod of a static pod is deleted.
     last_known: BTreeMap<String, Arc<Pod>>,
-    /// The addresses whose holder may have changed.
+    /// The addresses that may belong to a different pod than at the last compilation.
     stale: BTreeSet<Ipv4Addr>,
     pub(crate) directory: Directory,
     /// By `NAMESPACE/NAME`.
@@ -111,7 +112,7 @@ pub struct Compiled {
     /// The policies of these pods that allow nothing because they cannot be enforced, each with the reason.
     pub problems: BTreeMap<String, String>,
     /// The addresses that pods on other nodes have lost since the last compilation.
-    pub vacated: BTreeSet<Ipv4Addr>,
+    pub lost_addresses: BTreeSet<Ipv4Addr>,
 }
 
 /// The number of objects in the cluster.
@@ -125,8 +126,8 @@ pub struct Counts {
     pub policies: usize,
 }
 
-/// The chains of one policy that local pods call, and how many calls there are.
-pub(crate) struct Demand<'a> {
+/// What one policy needs in this node's ruleset: the chains that local pods jump to, and the number of those jumps.
+pub(crate) struct PolicyNeeds<'a> {
     pub(crate) key: &'a str,
     pub(crate) chains: Vec<&'a PolicyChain>,
     pub(crate) calls: usize,
@@ -263,7 +264,7 @@ impl Compiler {
                 .values()
                 .map(|interface| self.pod_of(interface).cloned()),
         );
-        let vacated = self.update_holders(interfaces.values().zip(&found));
+        let lost_addresses = self.update_holders(interfaces.values().zip(&found));
         self.update_bridges();
 
         // An interface whose pod has left the API keeps its last known pod, if the UID is the same.
@@ -289,8 +290,9 @@ impl Compiler {
         // The chains of the policies come first, because a pod can call only those that fit.
         let mut layout = Layout::new(&self.settings, has_bridge_netfilter);
         let prefix = self.settings.families.prefix();
-        let (demands, mut problems) = demands(&self.policies, &pods, &self.bridges, prefix);
-        let crowded_out = add_policies(&mut layout.ruleset, &mut self.directory, demands);
+        let (policy_needs, mut problems) =
+            policy_needs(&self.policies, &pods, &self.bridges, prefix);
+        let crowded_out = add_policies(&mut layout.ruleset, &mut self.directory, policy_needs);
 
         for pod in pods.values() {
             layout.add_pod(pod, &pod.addresses_among(pods.values()), |direction| {
@@ -308,7 +310,7 @@ impl Compiler {
             ruleset: layout.ruleset,
             pods,
             problems,
-            vacated,
+            lost_addresses,
         }
     }
 
@@ -327,6 +329,7 @@ impl Compiler {
         within.map(|(_, entry)| &*entry.policy)
     }
 
+    /// Returns the local pod with this name, if its UID matches too or none is given.
     fn named(&self, name: &PodName) -> Option<&Arc<Pod>> {
         let ByKey(pod) = self.pods[LOCAL].get(&*name.to_string())?;
         name.uid
@@ -369,6 +372,7 @@ impl Compiler {
             && !self.own.contains_key(&address)
     }
 
+    /// Recomputes which bridge addresses identify Nodes.
     fn update_bridges(&mut self) {
         let is_free = |address| self.is_unclaimed(address) && !self.reported.contains_key(&address);
         let bridges = nodes::bridges(&self.nodes, is_free);
@@ -390,8 +394,9 @@ impl Compiler {
         }
     }
 
-    /// Returns the pod on this node, or on the others, that the API lists with an address. A terminating pod may have
-    /// lost it to another. If that does not decide it, no pod gets the other's rights.
+    /// Returns the local or the remote pod that the API lists with an address. If several are listed, terminating
+    /// pods are ignored, because they may have lost the address. If several still remain, returns `None`, so that no
+    /// pod gets the access of another.
     fn claimant(&self, address: Ipv4Addr, is_local: bool) -> Option<&Arc<Pod>> {
         let pods = self.claims.get(&address)?.iter();
         let mut pods =
@@ -402,7 +407,8 @@ impl Compiler {
         pods.pop().filter(|_| pods.is_empty())
     }
 
-    /// Returns the addresses that pods on other nodes have lost.
+    /// Updates the directory's mapping from addresses to pods. Returns the addresses that pods on other nodes have
+    /// lost.
     fn update_holders<'a>(
         &mut self,
         own: impl Iterator<Item = (&'a Interface, &'a Option<Arc<Pod>>)>,
@@ -420,7 +426,7 @@ impl Compiler {
         stale.extend(self.own.keys());
         stale.extend(self.reported.keys());
 
-        let mut vacated = BTreeSet::new();
+        let mut lost_addresses = BTreeSet::new();
         for address in stale {
             let holder = match self.own.get(&address) {
                 Some(own) => own.clone(),
@@ -432,11 +438,11 @@ impl Compiler {
                     .as_ref()
                     .is_none_or(|holder| holder.uid() != former.uid())
             {
-                vacated.insert(address);
+                lost_addresses.insert(address);
             }
             self.directory.set_holder(address, holder);
         }
-        vacated
+        lost_addresses
     }
 
     /// Works out how the pod of an interface is isolated.
@@ -492,13 +498,14 @@ pub fn no_room() -> String {
     )
 }
 
-/// Returns what the pods need of each of their policies, and the problems of those.
-fn demands<'a>(
+/// Returns what each policy of the local pods needs in the ruleset, and the reasons why some policies cannot be
+/// enforced.
+fn policy_needs<'a>(
     policies: &'a BTreeMap<String, Entry>,
     pods: &'a BTreeMap<String, LocalPod>,
     bridges: &Bridges,
     prefix: Option<Ipv6Prefix>,
-) -> (Vec<Demand<'a>>, BTreeMap<String, String>) {
+) -> (Vec<PolicyNeeds<'a>>, BTreeMap<String, String>) {
     // For each policy, the number of pods that call its chain in each direction.
     let mut calls = BTreeMap::<&str, [usize; 2]>::new();
     for pod in pods.values().filter(|pod| pod.is_known) {
@@ -509,7 +516,7 @@ fn demands<'a>(
         }
     }
 
-    let mut demands = Vec::new();
+    let mut policy_needs = Vec::new();
     let mut problems = BTreeMap::new();
     for (key, calls) in calls {
         let entry = &policies[key];
@@ -524,13 +531,13 @@ fn demands<'a>(
             Vec::from_iter(called.filter_map(|direction| entry.chain(direction, bridges, prefix)));
         if !chains.is_empty() {
             let calls = calls.iter().sum();
-            demands.push(Demand { key, chains, calls });
+            policy_needs.push(PolicyNeeds { key, chains, calls });
         }
     }
-    (demands, problems)
+    (policy_needs, problems)
 }
 
-impl Demand<'_> {
+impl PolicyNeeds<'_> {
     fn rules(&self) -> usize {
         let in_chains: usize = self.chains.iter().map(|chain| chain.rules.len()).sum();
         self.calls + in_chains
@@ -553,20 +560,20 @@ impl Usage {
     }
 }
 
-/// Adds the chains and sets of the policies that fit, and returns the others. The smallest come first, so that one huge
-/// policy does not close the pods of other namespaces.
+/// Adds the chains and sets of the policies that fit within the node's limits, and returns the keys of the other
+/// policies. The smallest are added first, so that one huge policy does not cut off the pods of other namespaces.
 pub(crate) fn add_policies(
     ruleset: &mut Ruleset,
     directory: &mut Directory,
-    demands: Vec<Demand<'_>>,
+    policy_needs: Vec<PolicyNeeds<'_>>,
 ) -> BTreeSet<String> {
-    // Each demand is paired with the number of elements in each of its sets.
+    // Each policy is paired with the number of elements in each of its sets.
     let mut room = NODE_ELEMENTS_MAX;
     let mut counted = BTreeSet::new();
     let mut sized = Vec::new();
-    for demand in demands {
+    for needs in policy_needs {
         let mut sets = BTreeMap::<&Name, usize>::new();
-        for chain in &demand.chains {
+        for chain in &needs.chains {
             for (name, set) in &chain.blocks {
                 sets.insert(name, set.elements.len());
             }
@@ -575,13 +582,13 @@ pub(crate) fn add_policies(
                 counted.insert(name);
             }
         }
-        sized.push((demand, sets));
+        sized.push((needs, sets));
     }
 
     // The size of a policy is the largest share that it takes of any limit, in millionths.
     let share = |count: usize, limit: usize| count.saturating_mul(1_000_000 / limit);
-    sized.sort_by_cached_key(|(demand, sets)| {
-        let rule_share = share(demand.rules(), NODE_RULES_MAX);
+    sized.sort_by_cached_key(|(needs, sets)| {
+        let rule_share = share(needs.rules(), NODE_RULES_MAX);
         let set_share = share(sets.len(), NODE_SETS_MAX);
         let element_share = share(sets.values().sum(), NODE_ELEMENTS_MAX);
         rule_share.max(set_share).max(element_share)
@@ -590,21 +597,21 @@ pub(crate) fn add_policies(
     let table = &mut ruleset.inet;
     let mut used = Usage::default();
     let mut crowded_out = BTreeSet::new();
-    for (demand, mut sets) in sized {
+    for (needs, mut sets) in sized {
         // A set that an earlier policy has added takes no more room.
         sets.retain(|name, _| !table.sets.contains_key(*name));
         let total = Usage {
-            rules: used.rules + demand.rules(),
+            rules: used.rules + needs.rules(),
             sets: used.sets + sets.len(),
             elements: used.elements + sets.values().sum::<usize>(),
         };
         if total.exceeds_limits() {
-            crowded_out.insert(demand.key.to_owned());
+            crowded_out.insert(needs.key.to_owned());
             continue;
         }
 
         used = total;
-        for chain in &demand.chains {
+        for chain in &needs.chains {
             add_chain(table, directory, chain);
         }
     }
@@ -613,7 +620,7 @@ pub(crate) fn add_policies(
     crowded_out
 }
 
-/// Adds a policy's chain with its sets. The IPv6 twins do not count towards the limits.
+/// Adds a policy's chain with its sets. The IPv6 counterparts of the sets do not count towards the limits.
 fn add_chain(table: &mut Table, directory: &mut Directory, chain: &PolicyChain) {
     let rules = Arc::clone(&chain.rules);
     table

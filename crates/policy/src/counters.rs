@@ -13,14 +13,16 @@ use crate::ruleset::{Fields, SetKind, TABLE, Table};
 pub const FLOWS_TABLE: &str = "weft_flows";
 /// The most elements of a set with counters.
 pub const ELEMENTS_MAX: usize = 32_768;
-/// How fast one source, and all outside sources together, may add keys. Their further connections share one key, so that a
-/// scan leaves room for others.
+/// How fast one source may add keys to a set. Its further connections are counted under one merged key, so that a
+/// port scan cannot fill the set.
 const SOURCE_LIMIT: &str = "10/second burst 1000 packets";
+/// Like [`SOURCE_LIMIT`], for all sources outside the bridge together.
 const OUTSIDE_LIMIT: &str = "50/second burst 4000 packets";
 const NO_MAC: &str = "00:00:00:00:00:00";
 /// The size of a MAC address in a key.
 const PADDED_MAC_BYTES: usize = 8;
-/// Conntrack takes the first packet that it sees of an older connection for the client's. This one looks like the server's.
+/// Matches a TCP packet that appears to come from the server: no SYN, and from a low port to an ephemeral one. When
+/// conntrack picks up a connection in mid-stream, it assumes that the first packet it sees is the client's.
 const FROM_SERVER: &str = "tcp flags & syn == 0 tcp dport >= 32768 tcp sport < 32768";
 /// The first packet of a connection. Unlike `ct state new` alone, it does not match a retransmission.
 const FIRST_PACKET: &str = "ct state new ct status & confirmed == 0";
@@ -49,7 +51,8 @@ pub struct Key {
     pub protocol: u8,
     /// The server's port, or 0.
     pub port: u16,
-    /// The client's MAC address, if the connection came from the bridge. It tells the holders of an address apart.
+    /// The client's MAC address, if the connection came from the bridge. It distinguishes containers that had the
+    /// same IP address in turn.
     pub mac: Option<MacAddr>,
 }
 
@@ -198,8 +201,8 @@ fn add_set(table: &mut Table, name: &str, has_ipv6: bool, fields: Fields, size: 
     }
 }
 
-/// Adds the sets and chains that count connections. A lookup would count as a packet, so the set `flows_known` repeats the
-/// keys without counters.
+/// Adds the sets and chains that count connections. Testing whether a key is in a set with counters would increment
+/// its counter, so the set `flows_known` has the same keys without counters.
 pub(crate) fn add_connection_counter(
     table: &mut Table,
     counter: Counter,
@@ -277,7 +280,8 @@ pub(crate) fn add_connection_counter(
     table.chain(&format!("{name}_outside"), None, outside);
 }
 
-/// Adds the set and the chain that count bytes. A connection without a reply needs a known key, or room in its source's limit.
+/// Adds the set and the chains that count bytes. A connection that conntrack has not marked as assured is counted
+/// only if its key is already known, or if its source is within its rate limit.
 fn add_byte_counter(table: &mut Table, has_ipv6: bool) {
     let name = Counter::Bytes.chain();
     add_set(table, name, has_ipv6, Fields::Flow, ELEMENTS_MAX);

@@ -27,7 +27,7 @@ impl Group {
         }
     }
 
-    /// Returns the kind of its IPv6 twin.
+    /// Returns the kind of the set with the group's IPv6 addresses.
     pub(crate) const fn ipv6_kind(&self, prefix: Ipv6Prefix) -> SetKind {
         match self.port {
             Some(_) => SetKind::DerivedServices(prefix),
@@ -54,7 +54,8 @@ impl Group {
             }
             match &self.port {
                 Some(port) => {
-                    // Two containers can give the name to the same number, which must count once.
+                    // Two containers of a pod can declare the same named port with the same number, which must count
+                    // once.
                     for number in BTreeSet::from_iter(pod.numbers_of(port)) {
                         take(Element::Service(address, number));
                     }
@@ -94,7 +95,9 @@ impl Tracked {
 /// The pods that have an address, and the groups in use.
 #[derive(Debug, Default)]
 pub(crate) struct Directory {
+    /// The labels of each namespace.
     labels: BTreeMap<String, PackedLabels>,
+    /// The pod that has each address.
     holders: BTreeMap<Ipv4Addr, Arc<Pod>>,
     /// The same pods by namespace, so that a new group skips the namespaces that it does not select.
     by_namespace: BTreeMap<String, BTreeMap<Ipv4Addr, Arc<Pod>>>,

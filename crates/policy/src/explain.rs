@@ -62,7 +62,7 @@ struct End<'a> {
     address: IpAddr,
 }
 
-/// Ports of one protocol, or of none of the three.
+/// A range of ports of TCP, UDP or SCTP. `None` stands for all other protocols.
 type Span = (Option<Protocol>, RangeInclusive<u16>);
 
 impl Compiler {
@@ -149,6 +149,7 @@ impl Compiler {
         }
     }
 
+    /// Resolves a user's text to a pod, a node or a plain address. `more` has pods that the compiler does not know.
     fn end<'a>(
         &'a self,
         text: &str,
@@ -315,6 +316,7 @@ impl Compiler {
         (texts, spans)
     }
 
+    /// Returns whether the peers of a rule match one end of a connection.
     fn is_among(&self, end: End<'_>, peers: &Peers, direction: Direction) -> bool {
         let is_selected = |pod: &Pod| {
             let labels = self.directory.labels_of(pod.namespace());

@@ -53,9 +53,10 @@ pub struct Interface {
 pub struct LocalPod {
     /// The interface, with its pod if that has been found.
     pub interface: Interface,
-    /// Whether this daemon has seen the pod in the API. If not, every policy that could select it isolates it, and none allows anything.
+    /// Whether this daemon has seen the pod in the API. An unknown pod is isolated by every policy that could select
+    /// it, and no policy allows it anything.
     pub is_known: bool,
-    /// Whether it may use other addresses than its own.
+    /// Whether the pod is exempt from the anti-spoofing rules, and so may use addresses other than its own.
     pub is_exempt: bool,
     /// The directions in which the connections that no policy allows are logged and pass.
     pub audited: BTreeSet<Direction>,

@@ -1,7 +1,8 @@
 //! Decides when to ask other nodes which pod has an address (docs/internals/network-policy.md).
 //!
-//! The API has a pod's address only after its `postStart` hooks have ended, and never that of a second interface. When a
-//! connection with such an address is blocked, this node asks. It asks again for as long as it relies on the answer.
+//! The API server lists a pod's address only after its `postStart` hooks have ended, and never lists that of a second
+//! interface. When a connection with such an address is blocked, this node queries the node that owns the address. It
+//! repeats the query for as long as its rules rely on the reply.
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;

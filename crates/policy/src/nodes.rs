@@ -1,5 +1,5 @@
-//! The two addresses of each node. A node connects to pods from its address on the bridge, but people write its Node's
-//! address in an `ipBlock`.
+//! The two addresses of each node. A node connects to pods from its address on Weft's bridge, but users put the
+//! address from the Node object's status into an `ipBlock`.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -29,8 +29,8 @@ impl NodeAddresses {
 /// The addresses of a node's Node, by its address on the bridge.
 pub(crate) type Bridges = BTreeMap<Ipv4Addr, NodeAddresses>;
 
-/// Returns the bridge addresses that count as their Nodes. A Node can keep an address that it has lost, so none counts that
-/// two Nodes have, or that is not `is_free` of pods.
+/// Returns the bridge addresses that reliably identify a Node. A Node object can still list an address that the node
+/// has lost. So an address is left out if two Nodes list it, or if `is_free` says that a pod may have it.
 pub(crate) fn bridges(
     nodes: &BTreeMap<String, NodeAddresses>,
     is_free: impl Fn(Ipv4Addr) -> bool,

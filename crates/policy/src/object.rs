@@ -130,7 +130,7 @@ impl Pod {
         families.allocation_of(self.address?)
     }
 
-    /// Returns that address, unless the pod is being deleted and may have lost it already.
+    /// Returns the pod's IPv4 allocation, unless the pod is being deleted and may have lost it already.
     pub fn lasting_address(&self, families: IpFamilies) -> Option<Ipv4Addr> {
         self.address(families).filter(|_| !self.is_terminating)
     }
@@ -148,7 +148,7 @@ impl Pod {
         }
     }
 
-    /// Returns the numbers of a named port. Each container can give the name to another one.
+    /// Returns the numbers of a named port. Each container of the pod can use the name for a different number.
     pub(crate) fn numbers_of(&self, port: &NamedPort) -> impl Iterator<Item = u16> {
         let named = self
             .named_ports

@@ -13,7 +13,7 @@ use wire::Ipv6Prefix;
 pub const TABLE: &str = "weft_policy";
 /// The name of the copies that filter while the tables are replaced.
 pub const SPARE_TABLE: &str = "weft_policy_spare";
-/// How long an element of a set that packets fill outlasts its last packet.
+/// How long an element of a dynamic set, which rules update from the packet path, remains after its last packet.
 pub const ELEMENT_LIFETIME: Duration = Duration::from_secs(120);
 /// nftables allows comments of 128 bytes.
 const COMMENT_CHARS_MAX: usize = 120;
@@ -55,7 +55,8 @@ pub(crate) enum SetKind {
     Services,
     ChainsByAddress,
     ChainsByPort,
-    /// The IPv6 twin of a set of `Addresses`. It shares that set's elements, and has the addresses derived from them.
+    /// The IPv6 counterpart of a set of `Addresses`. It shares that set's IPv4 elements, and is rendered with the
+    /// IPv6 addresses derived from them.
     DerivedAddresses(Ipv6Prefix),
     /// The same for `Services`.
     DerivedServices(Ipv6Prefix),
@@ -65,7 +66,7 @@ pub(crate) enum SetKind {
     Timed {
         is_ipv6: bool,
     },
-    /// A set that packets fill.
+    /// A set that rules update from the packet path (`flags dynamic`).
     Dynamic {
         fields: Fields,
         is_ipv6: bool,
@@ -82,7 +83,7 @@ pub(crate) enum Fields {
 }
 
 impl Fields {
-    /// Returns the declaration of a set that packets fill.
+    /// Returns the declaration of a dynamic set with this key.
     fn declaration(self, is_ipv6: bool, size: usize) -> String {
         let address = if is_ipv6 { "ipv6_addr" } else { "ipv4_addr" };
         let flow = format!("{address} . {address} . inet_proto . inet_service");
@@ -323,14 +324,14 @@ fn missing<'a, T>(
     all.iter().filter(|(name, _)| !others.contains_key(*name))
 }
 
-/// Returns a name that only this content has. Users' text is never part of a name.
+/// Returns a chain or set name made of a prefix and a hash of the content. Users' text is never part of a name.
 pub(crate) fn name_of(prefix: &str, content: &dyn fmt::Debug) -> Name {
     let hash = Sha256::digest(format!("{content:?}"));
     let bits = u128::from_be_bytes(std::array::from_fn(|index| hash[index]));
     format!("{prefix}_{bits:032x}").into()
 }
 
-/// Returns the name of a set's IPv6 twin.
+/// Returns the name of the IPv6 counterpart of an IPv4 set.
 pub(crate) fn ipv6_name(name: &str) -> Name {
     format!("{name}_6").into()
 }

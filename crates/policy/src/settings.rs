@@ -17,7 +17,8 @@ pub struct Settings {
     pub bridge: String,
     /// The pods' address range.
     pub range: Ipv4Cidr,
-    /// The address families of the pods. The compiler knows a pod by its allocation, whichever it has.
+    /// The address families of the pods. The compiler identifies a pod by its allocated IPv4 address, even if the pod
+    /// has only IPv6.
     pub families: IpFamilies,
     /// Whether isolated pods send and receive multicast.
     pub allows_multicast: bool,

@@ -50,9 +50,10 @@ pub struct Policy {
     /// The rules of each direction in which it isolates its pods.
     ingress: Option<Vec<Rule>>,
     egress: Option<Vec<Rule>>,
-    /// Why it has lost its rules.
+    /// Why the policy's rules were rejected. It then isolates its pods and allows nothing.
     pub(crate) problem: Option<String>,
-    /// Whether it isolates only on trial. A direction of a pod is audited if all its isolating policies are.
+    /// Whether the policy is in audit mode, in which connections are logged and not dropped. A direction of a pod is
+    /// audited only if all policies that isolate it are.
     pub(crate) is_audited: bool,
 }
 
@@ -228,7 +229,9 @@ impl PolicyObject {
 
 impl Policy {
     pub(crate) fn new(namespace: String, name: &str, spec: &Value) -> Self {
-        // What the policy isolates is read apart from its rules. If in doubt, it isolates more.
+        // The pod selector and the policy types are parsed separately from the rules, so that a policy with invalid
+        // rules still isolates. If they are invalid too, the policy selects all pods of its namespace, or both
+        // directions.
         let pods = SelectorSpec::deserialize(&spec["podSelector"]).unwrap_or_default();
         let has_egress = spec["egress"]
             .as_array()
@@ -258,7 +261,7 @@ impl Policy {
         }
     }
 
-    /// Returns a policy that has only these rules, for the caller to apply to whom it is meant for.
+    /// Returns a policy that has only these rules. The caller decides which interfaces it applies to.
     pub(crate) fn of_rules(key: String, direction: Direction, rules: Vec<Rule>) -> Self {
         let (ingress, egress) = match direction {
             Direction::Ingress => (Some(rules), None),

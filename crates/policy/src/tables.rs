@@ -17,7 +17,8 @@ use crate::ruleset::{
 use crate::settings::Settings;
 use crate::spec::{Direction, addresses_of};
 
-/// Every socket receives this group without joining it, so it is treated as a broadcast, except for IGMP.
+/// Every socket receives the all-hosts multicast group without joining it, so it is treated as a broadcast, except
+/// for IGMP.
 const ALL_HOSTS: &str = "ip daddr 224.0.0.1 ip protocol != 2 counter drop";
 pub(crate) const DROP: &str = "counter drop";
 
@@ -316,6 +317,7 @@ pub(crate) fn add_forward_chains(inet: &mut Table, forged: Vec<String>, has_ipv6
     );
 }
 
+/// Adds the base chains of a Kubernetes node, in the forward and output hooks.
 fn add_base_chains(inet: &mut Table, settings: &Settings) {
     let name = &settings.bridge;
     let prefix = settings.families.prefix();
@@ -426,7 +428,8 @@ fn sender_rules(
     rules
 }
 
-/// Returns the rules that give a pod with ingress isolation only the packets that its policies have seen.
+/// Returns the bridge's rules for frames to a pod with ingress isolation. Its policies are applied by destination
+/// address, so packets for other addresses have bypassed them and must be filtered here.
 fn receiver_rules(
     pod: &LocalPod,
     addresses: &BTreeSet<Ipv4Addr>,
@@ -471,6 +474,7 @@ impl Table {
         self.chains.insert(name.into(), Chain { hook, rules });
     }
 
+    /// Adds a regular chain, which has no hook.
     fn own_chain(&mut self, name: &Name, rules: Vec<String>) {
         let rules = Arc::new(rules);
         self.chains

@@ -222,9 +222,12 @@ fn an_address_is_vacated_only_when_its_remote_pod_goes() {
     node.compiler.set_pod("x/stranger", None);
     node.set_pod(&pod("heir", "other", 3));
     node.load();
-    assert_eq!(node.compiled.vacated, [Ipv4Addr::new(10, 0, 0, 3)].into());
+    assert_eq!(
+        node.compiled.lost_addresses,
+        [Ipv4Addr::new(10, 0, 0, 3)].into()
+    );
     node.load();
-    assert!(node.compiled.vacated.is_empty());
+    assert!(node.compiled.lost_addresses.is_empty());
 }
 
 #[test]

@@ -48,7 +48,9 @@ pub struct Config {
     pub plugin: Option<PluginOptions>,
     /// The Compose projects that span hosts.
     pub compose: Listing,
-    /// The prefixes of the container labels that other hosts may read. The directory socket exists only if there are any.
+    /// The prefixes of the container labels that other hosts may read. The directory socket, which
+    /// lists the containers of all hosts in the format of the Docker API, exists only if there are
+    /// any.
     pub shared_labels: Vec<String>,
     /// Present if the daemon runs as `weft kube`.
     pub kubernetes: Option<KubernetesOptions>,
@@ -94,15 +96,17 @@ pub struct KubernetesOptions {
     pub policy: Option<policy::Settings>,
     /// Whether this process has yielded the node to another pod, and starts again only if that pod's daemon ends.
     pub is_standby: bool,
-    /// Whether the start went ahead without learning from the API server if this peer was removed.
+    /// Whether the daemon started without an answer from the API server on whether this peer was
+    /// removed from the cluster.
     pub is_unchecked: bool,
-    /// Whether the daemon of another pod yielded the node to this one, and can take it back.
+    /// Whether the daemon of another pod handed the node over to this daemon, and can take the node
+    /// back.
     pub follows_daemon: bool,
     /// The size of a new cluster, if the API server decides who creates the ring.
     pub founders: Option<kube::ring::Size>,
     /// The address of the Service `kubernetes`.
     pub api_service: Option<Cidr>,
-    /// What the DaemonSet says, and what an update may do with it.
+    /// The settings from the DaemonSet, and how this pod behaves during a rolling update.
     pub update: UpdateOptions,
     /// Keeps the node's CNI files installed.
     pub reconcile_cni: CniReconciler,
@@ -121,7 +125,8 @@ pub struct UpdateOptions {
     pub may_fall_back: bool,
     /// Why the daemon runs with other settings than those of its pod, if it does.
     pub held_back: Option<String>,
-    /// Whether that is because encryption begins only when the other nodes' pods are replaced too.
+    /// Whether `held_back` is set because encryption is postponed until the other nodes' pods have
+    /// been replaced too.
     pub awaits_encryption: bool,
 }
 
@@ -141,7 +146,7 @@ pub struct MeshOptions {
     pub nickname: String,
     /// Passphrase.
     pub password: Option<Password>,
-    /// The other passphrase during a change.
+    /// The secondary passphrase, which is also accepted during a passphrase rotation.
     pub secondary: Option<Password>,
     /// Whether the operator asked to run without a passphrase, even if this host had one before.
     pub no_encryption: bool,
@@ -228,7 +233,7 @@ pub struct DnsOptions {
     pub listen: Option<SocketAddr>,
     /// The TTL of responses, in seconds.
     pub ttl_secs: u32,
-    /// Whether a name without `one` or `all` gets one address.
+    /// Whether a DNS query for a name without the label `one` or `all` gets a single address.
     pub answers_one_address: bool,
     /// Whether systemd-resolved is told to send the domain's queries to the server.
     pub is_on_host: bool,
@@ -344,7 +349,8 @@ pub struct HostOptions {
     pub run_dir: PathBuf,
 }
 
-/// Returns the path of the directory socket. It is alone in its directory, so that a container can mount that.
+/// Returns the path of the socket that lists the containers of all hosts. The socket is the only
+/// file in its directory, so that a container can mount the whole directory.
 pub fn directory_socket(run_dir: &Path) -> PathBuf {
     let mut directory = run_dir.components().as_path().as_os_str().to_owned();
     directory.push("-directory");

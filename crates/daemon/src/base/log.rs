@@ -76,12 +76,14 @@ pub fn write_counts() {
     write_all(counts);
 }
 
+/// Writes each line to standard error.
 fn write_all(lines: Vec<Line>) {
     for Line { level, text } in lines {
         line(level_name(level), &text);
     }
 }
 
+/// Locks the process-wide rate limiter.
 fn limit() -> MutexGuard<'static, RateLimit> {
     RATE_LIMIT.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -117,6 +119,7 @@ fn escape_lines(text: &str) -> String {
     text.lines().map(escape).collect::<Vec<_>>().join("\n")
 }
 
+/// Writes one line with its level and a timestamp to standard error.
 fn line(level: &str, text: &str) {
     let stamp = Calendar::from_unix(clock::unix_time()).log_stamp();
     let line = format!("{level}: {stamp} {text}\n");
@@ -187,6 +190,7 @@ fn level_name(level: Level) -> &'static str {
 #[derive(Default)]
 struct Fields {
     message: String,
+    /// All fields except the message, by name.
     others: Vec<(&'static str, String)>,
 }
 
@@ -210,8 +214,8 @@ impl Fields {
         }
     }
 
-    /// Returns the remote host that the line is about. It overrides the thread's cause, because it is a timer that
-    /// closes the links of silent peers.
+    /// Returns the remote host that the line is about. This overrides the thread's cause: the link
+    /// of a silent peer is closed by a timer, but the line should count against that peer.
     fn remote(&self) -> Option<Cause> {
         let conn = self.others.iter().find(|(name, _)| *name == "conn");
         conn.and_then(|(_, conn)| Cause::of_link(conn))
@@ -222,6 +226,7 @@ impl Fields {
         Some(self.others.remove(index).1)
     }
 
+    /// Formats the line as described in the module documentation.
     fn render(mut self) -> String {
         let mut line = String::new();
         if let Some(conn) = self.take("conn") {

@@ -4,7 +4,8 @@
 
 use mesh::Password;
 
-/// Exists in the run directory once the passphrase is not that of the launch any more.
+/// The name of a marker file in the run directory. The file exists once the passphrase has changed
+/// since the launch.
 pub const CHANGED_MARK: &str = "weft.passphrase-changed";
 
 /// Describes each finding as the rest of a sentence that begins with "the passphrase". Reveals nothing else about the

@@ -14,7 +14,7 @@ use overlay::table::ForwardingTable;
 /// Exists in the state directory from `weft stop` until the next start. It is not a store record, because the CLI must
 /// not open the database, which may be damaged or belong to another release.
 const STOPPED: &str = "weft.stopped";
-/// Exists from a launch until the daemon is stopped.
+/// A marker file in the run directory, which exists from a launch until the daemon is stopped.
 const LAUNCHED: &str = "launched";
 /// The file with the addresses of [`WeaveNeighbours`], one per line.
 const NEIGHBOURS_FILE: &str = "originals";
@@ -32,6 +32,7 @@ pub fn is_stopped_by_user(state_dir: &Path) -> bool {
     state_dir.join(STOPPED).exists()
 }
 
+/// Removes the marker that [`mark_user_stop`] created.
 pub(crate) fn forget_user_stop(state_dir: &Path) -> io::Result<()> {
     if !is_stopped_by_user(state_dir) {
         return Ok(());
@@ -58,11 +59,12 @@ pub fn forget_launch(run_dir: &Path) {
     }
 }
 
-/// The neighbours that are Weave Net peers with a fast datapath. The next daemon dials them, because they forget this
-/// peer when the connection closes, and their backoff grows while it is down
-/// (docs/internals/datapath.md, "While there is no daemon").
+/// The neighbours that are Weave Net peers with a fast datapath, saved in a file so that the next
+/// daemon can dial them. Such a peer forgets this host when the connection closes, and its dial
+/// backoff grows while this host is down (docs/internals/datapath.md, "While there is no daemon").
 pub struct WeaveNeighbours {
     path: PathBuf,
+    /// The addresses that were last written to the file.
     written: BTreeSet<IpAddr>,
 }
 

@@ -39,7 +39,8 @@ const SCHEMA_KEY: &str = "schema";
 /// Name of the record with the release that last opened the file.
 const RELEASE_KEY: &str = "release";
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
-/// Records that describe the last start, and that release 0.1.0 does not update. They are outdated once it has run.
+/// Records that describe the last start, and that release 0.1.0 does not update. They are outdated
+/// once release 0.1.0 has run on this state.
 const UNKNOWN_TO_0_1_0: [&str; 2] = [CONFIGURED_PEERS, ENCRYPTED];
 /// Name of the record with the peers that the last daemon was configured with.
 pub(crate) const CONFIGURED_PEERS: &str = "configured_peers";
@@ -62,6 +63,7 @@ const _: () = assert!(matches!(SCHEMA_READ as usize - UPGRADES.len(), 1 | 2));
 pub struct Store {
     path: PathBuf,
     cache: Mutex<Cache>,
+    /// The schema version that new records are written with.
     schema: AtomicU32,
     /// Why the last write failed, until one succeeds.
     failure: watch::Sender<Option<String>>,
@@ -198,6 +200,8 @@ impl Store {
         ))
     }
 
+    /// Like [`Self::open`], with the migrations, the newest readable schema and the release as
+    /// arguments.
     fn open_with(
         directory: &Path,
         upgrades: &[Upgrade],
@@ -257,6 +261,7 @@ impl Store {
         self.commit(&batch)
     }
 
+    /// Copies the state file to `backup`. The database is closed during the copy.
     fn back_up(&self, backup: &Path) -> Result<(), StoreError> {
         self.close();
 
@@ -275,6 +280,7 @@ impl Store {
         copied.map_err(|cause| StoreError::Backup { path, cause })
     }
 
+    /// Reads the state file at `path`, without migrating it.
     fn of(path: &Path, schema: u32) -> Result<Self, StoreError> {
         Ok(Self::new(path, read(path)?, schema))
     }
@@ -312,6 +318,7 @@ impl Store {
         }
     }
 
+    /// Reads the file again and replaces the cached records.
     fn reload(&self) -> Result<(), StoreError> {
         let mut fresh = read(&self.path)?;
         self.with(|cache| {
@@ -393,12 +400,12 @@ impl Store {
             synced.map_err(|cause| StoreError::File { path, cause })
         };
 
-        let archive = previous.map(|previous| unused_path(Self::beside(directory, previous)));
+        let archive = previous.map(|previous| unused_path(Self::archive_path(directory, previous)));
         if let Some(archive) = &archive {
             rename(&path, archive)?;
         }
 
-        let next_archive = Self::beside(directory, next);
+        let next_archive = Self::archive_path(directory, next);
         if next_archive.exists() {
             rename(&next_archive, &path)?;
         }
@@ -406,7 +413,7 @@ impl Store {
     }
 
     /// Returns the path at which a peer's state is archived while this host has another peer name.
-    pub fn beside(directory: &Path, peer: PeerName) -> PathBuf {
+    pub fn archive_path(directory: &Path, peer: PeerName) -> PathBuf {
         let peer = peer.to_string().replace(':', "-");
         directory.join(format!("{FILE_NAME}.peer-{peer}"))
     }
@@ -489,6 +496,7 @@ impl Store {
         self.with(|cache| cache.commits)
     }
 
+    /// Parses a stored record. `name` is used in the error.
     fn value<T: DeserializeOwned>(&self, name: &str, bytes: &[u8]) -> Result<T, StoreError> {
         serde_json::from_slice::<Envelope<T>>(bytes)
             .map(|envelope| envelope.value)

@@ -51,6 +51,7 @@ pub struct Tasks {
 struct Gate {
     /// Read-locked while a task is being polled.
     is_closed: RwLock<bool>,
+    /// The wakers of the tasks that were polled while the gate was closed.
     waiting: Mutex<Vec<Waker>>,
 }
 
@@ -212,7 +213,7 @@ pub async fn wait_to_be_stopped<T>() -> T {
 
 /// Runs blocking work on the blocking thread pool. The work continues if the caller is cancelled.
 pub async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
-    // Boxed, as in `start`.
+    // Boxed, so that the runtime's task code is not monomorphized for each closure type.
     let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
     match tokio::task::spawn_blocking(work).await {
         Ok(result) => *result.downcast().expect("it is what the work made"),

@@ -19,6 +19,7 @@ pub(crate) fn provider() -> CryptoProvider {
     ring::default_provider()
 }
 
+/// Reads the certificates in a PEM file. Fails if there are none.
 pub(crate) fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
     let failed = |error| anyhow!("{}: {error}", path.display());
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&read(path)?).collect();

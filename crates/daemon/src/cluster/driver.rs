@@ -69,6 +69,7 @@ pub struct Driver {
     links: Links,
     link_events: mpsc::Receiver<LinkEvent>,
     plane: Box<dyn DataPlane>,
+    /// The callback for changes of DNS names.
     names: NamesReader,
     /// Detects jumps of the wall clock.
     clock_steps: ClockStepDetector,
@@ -76,6 +77,7 @@ pub struct Driver {
     reseed_at: Instant,
     requests: mpsc::Receiver<Request>,
     shared: Arc<Shared>,
+    /// The reply channel of each request that the node has not answered yet.
     replies: BTreeMap<RequestId, oneshot::Sender<Reply>>,
     snapshots: Publisher<NodeSnapshot>,
     counts: Publisher<NodeCounts>,
@@ -304,7 +306,7 @@ impl Driver {
                     command,
                     node::Command::Connect(_) | node::Command::Forget(_)
                 ) {
-                    self.links.forget_silence();
+                    self.links.reset_dial_timeouts();
                 }
 
                 if let Err(error) = self.write_ahead(id, &command) {
@@ -412,7 +414,7 @@ impl Driver {
                 Input::LinkReset { link, error }
             }
             LinkEvent::Stalled(link, duration) => {
-                self.links.follow_stall(link, duration);
+                self.links.check_stalled_path(link, duration);
                 Input::LinkStalled { link, duration }
             }
             LinkEvent::Bytes(..)
@@ -477,7 +479,8 @@ impl Driver {
                 return None;
             }
         };
-        // A link that the node does not know yet, or any more, only causes log lines that name it.
+        // If the node does not know the link yet, or any more, the fallback cause does no harm:
+        // every log line about such a link names the link, and is rate limited by that name.
         let remote = Cause::of_link(&self.node.mesh().log_label(link));
         Some(remote.unwrap_or(Cause::Time))
     }
@@ -541,7 +544,8 @@ impl Driver {
                 self.plane.program(table);
                 self.shared.peer_changes.send_replace(());
                 let mesh = self.node.mesh();
-                self.links.follow_tunnels(|link| mesh.is_established(link));
+                self.links
+                    .check_paths_of_failed_tunnels(|link| mesh.is_established(link));
             }
             Output::Correct(correction) => self.plane.correct(&correction),
             Output::Probe(probe) => self.plane.probe(probe),

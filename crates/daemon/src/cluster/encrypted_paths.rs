@@ -59,7 +59,7 @@ pub(crate) fn offer(config: &mut node::Config, mesh: &MeshOptions, plane: &Plane
     make(config, offer);
 }
 
-/// Adds the offer to the node's configuration.
+/// Adds the encrypted paths that this host advertises to the node's configuration.
 pub(crate) fn make(config: &mut node::Config, offer: PathOffer) {
     // Listed even without WireGuard: both ends must use the same list, and the offer states what is available.
     config.tunnels.insert(0, Kind::Wireguard);

@@ -28,7 +28,8 @@ pub(crate) fn conditions(mesh: &MeshStatus, removed: &BTreeSet<IpAddr>) -> Vec<C
 
     let mut conditions = Vec::new();
     for (text, addresses) in &mesh.resolved {
-        // One working direction, at any of its addresses, is enough.
+        // A peer counts as connected if a connection works in either direction, at any of its
+        // addresses.
         if addresses
             .iter()
             .any(|address| accounted.contains(&address.ip()) || !errors.contains_key(address))

@@ -1,7 +1,9 @@
-//! Finds the network again when none of the configured peers answers, by dialling the hosts that this one was last connected to.
+//! Finds the network again when none of the configured peers answers, by dialling the hosts that
+//! this one was last connected to.
 //!
-//! Most networks give every host the address of the first. Without this, a host that restarts after the first has died would stay
-//! alone. It applies only with a passphrase, because the addresses may belong to other machines by now.
+//! Most networks give every host the address of the first host. Without this module, a host that
+//! restarts after the first host has died would stay isolated. The module is used only with a
+//! passphrase, because the addresses may belong to other machines by now.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -19,7 +21,8 @@ use crate::base::{clock, task};
 const RECORD: &str = "former_neighbours";
 /// The most addresses that are stored.
 const ADDRESSES_MAX: usize = 8;
-/// How long a smaller set of neighbours must last to replace the stored one. A host that loses its network loses them one by one.
+/// How long a smaller set of neighbours must last to replace the stored set. A host that loses its
+/// network loses its neighbours one by one, and would otherwise end up storing only the last one.
 const SHRINK_AFTER: Duration = Duration::from_secs(60);
 /// How long the configured peers get to answer, and the longest interval between later dials.
 const BACKOFF_MIN: Duration = Duration::from_secs(3);
@@ -35,12 +38,13 @@ enum Action {
 }
 
 struct FormerNeighbours {
+    /// The addresses in the store.
     stored: BTreeSet<IpAddr>,
     /// The addresses of the present neighbours.
     present: BTreeSet<IpAddr>,
     /// When `present` last changed.
     changed_at: Instant,
-    /// How long after that the next dial is due, if there are no neighbours.
+    /// How long after `changed_at` the next dial is due, if there are no neighbours.
     dial_after: Duration,
 }
 
@@ -54,6 +58,8 @@ impl FormerNeighbours {
         }
     }
 
+    /// Records the current neighbours, and returns whether to store them or to dial the stored
+    /// addresses.
     fn observe(&mut self, present: BTreeSet<IpAddr>, now: Instant) -> Option<Action> {
         if present != self.present {
             self.present = present;
@@ -116,7 +122,7 @@ pub(crate) async fn watch(driver: Handle, store: Arc<Store>) {
                 let addresses = neighbours.stored.clone();
                 task::run_blocking(move || store.put_eventually(RECORD, &addresses)).await;
             }
-            // The driver's end shows in the next snapshot.
+            // If the driver has stopped, the next snapshot fails and ends the loop.
             Some(Action::Dial) => drop(driver.ask(worth_dialling(&neighbours.stored, &mesh)).await),
             None => {}
         }
@@ -126,7 +132,9 @@ pub(crate) async fn watch(driver: Handle, store: Arc<Store>) {
     }
 }
 
-/// Returns the stored addresses to dial. Configured peers have their own backoff. A host without any is meant to wait for others.
+/// Returns the stored addresses to dial. Configured peers are left out, because they are dialled
+/// with their own backoff. A host without configured peers dials nothing, because it is meant to
+/// wait for inbound connections.
 fn worth_dialling(stored: &BTreeSet<IpAddr>, mesh: &MeshStatus) -> DialOnce {
     let is_configured = |ip: &IpAddr| {
         mesh.resolved

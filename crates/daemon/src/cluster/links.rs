@@ -50,9 +50,10 @@ const READ_BYTES: usize = 16 << 10;
 const QUEUE_MESSAGES_MAX: usize = 1024;
 /// The maximum number of bytes queued on one link.
 const QUEUE_BYTES_MAX: usize = 64 << 20;
-/// The maximum for all links together. A link with no more than its share is never refused for that.
+/// The maximum number of bytes queued on all links together.
 const ALL_QUEUES_BYTES_MAX: usize = 256 << 20;
-const QUEUE_SHARE_BYTES: usize = 1 << 20;
+/// A link that has queued at most this many bytes is exempt from `ALL_QUEUES_BYTES_MAX`.
+const QUEUE_GUARANTEED_BYTES: usize = 1 << 20;
 /// The dial timeout. The kernel's own timeout is two minutes.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The dial timeout unless the previous dial timed out. The operator learns quickly of a blocked port, and a slow path
@@ -68,7 +69,7 @@ const SILENCE_TIMEOUT: Duration = Duration::from_secs(4);
 /// The error for a link on which TCP rejects the peer's acknowledgements.
 const OUT_OF_STEP: &str =
     "TCP state is out of sync with the peer, for example after a restore from a snapshot";
-/// The part of a stall in which the path is checked.
+/// The path of a stalled link is checked when the duration of the stall is in this range.
 const STALL_CHECK: Range<Duration> = Duration::from_secs(1)..Duration::from_millis(1500);
 /// The error for a link that the peer has closed.
 const END_OF_FILE: &str = "EOF";
@@ -143,12 +144,16 @@ pub enum LinkEvent {
 pub struct Links {
     events: mpsc::Sender<LinkEvent>,
     entries: BTreeMap<LinkId, Entry>,
+    /// The source address for dials, if one is configured.
     bind: Option<IpAddr>,
     tasks: Tasks,
+    /// The counter from which inbound links get their ids.
     accepted: u64,
     /// The addresses that have not responded since they were last dialled.
     unanswered: BTreeSet<SocketAddr>,
+    /// The TCP tunnel connections that are expected or being dialled.
     streams: streams::Awaited,
+    /// Detects links that would be routed through Weft's own network.
     nesting: Detector,
 }
 
@@ -167,8 +172,9 @@ struct Entry {
     _task: Task,
     writer: Option<Task>,
     stream: Weak<TcpStream>,
-    /// Whether the link's tunnels worked when routes last changed, and the signal to its reader that they have stopped.
+    /// Whether the link's tunnels worked when routes last changed.
     is_established: bool,
+    /// Tells the link's reader task to check whether the path leads through Weft's own network.
     tunnels_failed: Arc<Notify>,
 }
 
@@ -200,7 +206,7 @@ impl Links {
     }
 
     /// Triggers a path check for each link whose tunnels have stopped working since the last call.
-    pub fn follow_tunnels(&mut self, is_established: impl Fn(LinkId) -> bool) {
+    pub fn check_paths_of_failed_tunnels(&mut self, is_established: impl Fn(LinkId) -> bool) {
         for (link, entry) in &mut self.entries {
             let works = is_established(*link);
             if std::mem::replace(&mut entry.is_established, works) && !works {
@@ -210,7 +216,7 @@ impl Links {
     }
 
     /// Triggers one path check when a link has stalled. A changed route may lead into the overlay.
-    pub fn follow_stall(&self, link: LinkId, duration: Duration) {
+    pub fn check_stalled_path(&self, link: LinkId, duration: Duration) {
         if STALL_CHECK.contains(&duration)
             && let Some(entry) = self.entries.get(&link)
         {
@@ -234,8 +240,9 @@ impl Links {
         self.start_dial(link, remote, 0, timeout);
     }
 
-    /// Starts dialling an address from an introduction, from `port` unless that is 0. Without a link, this host is the
-    /// acceptor of a simultaneous open.
+    /// Starts dialling an address that another peer has passed on for NAT traversal (an
+    /// introduction), from local port `port` unless that is 0. If `link` is `None`, this host takes
+    /// the accepting role in a TCP simultaneous open.
     pub fn dial_direct(&mut self, link: Option<LinkId>, port: u16, remote: SocketAddr) {
         if let Some(link) = link {
             return self.start_dial(link, remote, port, FIRST_DIAL_TIMEOUT);
@@ -271,7 +278,7 @@ impl Links {
     }
 
     /// Resets every address to the short timeout of a first dial.
-    pub fn forget_silence(&mut self) {
+    pub fn reset_dial_timeouts(&mut self) {
         self.unanswered.clear();
     }
 
@@ -347,7 +354,7 @@ impl Links {
             .get(&link)
             .map_or(0, |entry| entry.queued_bytes);
         let backlogs = self.entries.values().map(|entry| entry.queued_bytes);
-        if backlog > QUEUE_SHARE_BYTES && backlogs.sum::<usize>() > ALL_QUEUES_BYTES_MAX {
+        if backlog > QUEUE_GUARANTEED_BYTES && backlogs.sum::<usize>() > ALL_QUEUES_BYTES_MAX {
             return Err(QueueFull);
         }
 
@@ -444,6 +451,8 @@ impl Entry {
     }
 }
 
+/// Opens a TCP connection, from the given local address and port if they are set. Errors have Weave
+/// Net's wording.
 async fn dial(
     remote: SocketAddr,
     (bind, port): (Option<IpAddr>, u16),
@@ -504,6 +513,7 @@ const fn segment_bytes(address: SocketAddr) -> u32 {
     }
 }
 
+/// Disables Nagle's algorithm, and makes the socket reset the connection when it is dropped.
 fn configure(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     SockRef::from(stream).set_linger(Some(Duration::ZERO))
@@ -519,6 +529,7 @@ fn is_address_gone(stream: &TcpStream) -> bool {
     bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
+/// The reader task of a link: passes received bytes to the driver until the connection ends.
 async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEvent>) {
     let ends = Ends::of(&stream);
     let error = loop {
@@ -550,8 +561,9 @@ async fn read(link: LinkId, stream: Arc<TcpStream>, events: mpsc::Sender<LinkEve
     let _ = events.send(end_of(link, &stream, error)).await;
 }
 
+/// Returns the event that reports how a link ended.
 fn end_of(link: LinkId, stream: &TcpStream, error: String) -> LinkEvent {
-    if stale::was_given_up(stream) {
+    if stale::ended_after_write(stream) {
         LinkEvent::Stale(link, error)
     } else if error == END_OF_FILE {
         LinkEvent::Ended(link, error)
@@ -560,6 +572,7 @@ fn end_of(link: LinkId, stream: &TcpStream, error: String) -> LinkEvent {
     }
 }
 
+/// The writer task of a link: writes the queued messages, and reports stalls and stale connections.
 async fn write(
     link: LinkId,
     stream: Arc<TcpStream>,
@@ -579,7 +592,7 @@ async fn write(
         shut_down_and_drain(&stream).await;
         Ok(())
     };
-    // A report that finds the queue full is not missed, because the next one follows.
+    // If the event queue is full, the report is dropped. The next sample reports the stall again.
     let report_stall = |duration| drop(events.try_send(LinkEvent::Stalled(link, duration)));
     let end = tokio::select! {
         result = writing => match result {

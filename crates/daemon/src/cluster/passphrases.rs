@@ -23,11 +23,13 @@ const READ_PERIOD: Duration = Duration::from_secs(2);
 #[derive(PartialEq, Serialize, Deserialize)]
 struct Order {
     salt: u32,
-    /// The only passphrase, if there is no change.
+    /// The tag of the old passphrase, or of the only one if no rotation is in progress.
     old: String,
+    /// The tag of the new passphrase during a rotation.
     new: Option<String>,
 }
 
+/// Returns one byte of a salted hash of a passphrase, as two hexadecimal digits.
 fn tag(password: &Password, salt: u32) -> String {
     password.proof(&format!("order {salt} "))[..2].to_owned()
 }
@@ -70,10 +72,12 @@ pub(crate) fn note(
     swapped.is_some()
 }
 
-/// Follows the passphrase files, which the kubelet replaces when their Secret changes.
+/// Polls the passphrase files, which the kubelet replaces when their Secret changes.
 pub(crate) struct Follower {
     pub(crate) read: PassphraseReader,
+    /// The primary and secondary passphrase in use.
     pub(crate) current: (Password, Option<Password>),
+    /// Publishes warnings about the passphrases, such as stray white space.
     pub(crate) remarks: watch::Sender<Vec<String>>,
     pub(crate) driver: Handle,
     pub(crate) plane: Arc<Plane>,
@@ -89,7 +93,8 @@ impl Follower {
         loop {
             tokio::time::sleep(READ_PERIOD).await;
             let read = Arc::clone(&self.read);
-            // Files that change between the two readings may have been read half old and half new.
+            // The files are read twice. If the kubelet replaces them during a reading, that reading
+            // may mix old and new contents, so only two equal readings are applied.
             let readings = task::run_blocking(move || Ok::<_, String>([read()?, read()?])).await;
             let failure = match readings {
                 Ok([first, second])

@@ -79,7 +79,7 @@ impl PeerError {
     }
 
     /// Whether the error is transient, and so says nothing about the name.
-    pub const fn is_passing(&self) -> bool {
+    pub const fn is_transient(&self) -> bool {
         matches!(self, Self::Unanswered { .. })
     }
 }

@@ -16,8 +16,9 @@ use super::responder::Responder;
 use crate::base::clock;
 use crate::endpoint::Endpoints;
 
-/// The longest and the shortest interval between two rounds.
+/// The longest interval between two rounds.
 const PERIOD: Duration = Duration::from_secs(10);
+/// The shortest interval between two rounds.
 const PAUSE: Duration = Duration::from_secs(1);
 const TIMEOUT: Duration = Duration::from_secs(1);
 /// With more reachable peers than this, only so many neighbours are compared.

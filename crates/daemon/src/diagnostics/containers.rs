@@ -112,7 +112,8 @@ pub(crate) async fn gather(peers: &Responder) -> Result<Vec<Host>, Stopped> {
     .await)
 }
 
-/// Returns a host's containers as far as they have DNS names, each under its first.
+/// Reconstructs a host's containers from the DNS table, for a host that did not answer. Each
+/// container is listed under its first DNS name.
 fn from_name_table(entries: &[RegistryEntry], peer: &str) -> Vec<Container> {
     let peer = peer.parse().ok();
     let mut containers = BTreeMap::<&str, Container>::new();
@@ -135,11 +136,16 @@ fn from_name_table(entries: &[RegistryEntry], peer: &str) -> Vec<Container> {
     containers.into_values().collect()
 }
 
-/// Tells the peers that keep a copy of this host's containers when those change. With `tells_all`, every peer hears once at the
-/// start, because a handover does not bring the subscribers.
-pub(crate) async fn announce_changes(peers: Arc<Responder>, tells_all: bool, tasks: Tasks) {
+/// Tells the peers that keep a copy of this host's containers when those change. With `notifies_all_peers`,
+/// every peer is notified once at the start, because the list of subscribers is lost in a handover
+/// between daemons.
+pub(crate) async fn announce_changes(
+    peers: Arc<Responder>,
+    notifies_all_peers: bool,
+    tasks: Tasks,
+) {
     let mut changes = peers.containers.changes();
-    if tells_all && let Ok(snapshot) = peers.driver.snapshot().await {
+    if notifies_all_peers && let Ok(snapshot) = peers.driver.snapshot().await {
         for (peer, ..) in snapshot.peers() {
             peers.containers.subscribe(peer, List::default().version);
         }

@@ -25,8 +25,9 @@ const CLIENT_TIME: Duration = Duration::from_mins(5);
 const PERIOD: Duration = Duration::from_mins(1);
 /// How soon a host is asked again that was not ready. After no answer, this doubles each time.
 const RETRY_PAUSE: Duration = Duration::from_millis(250);
-/// How long the first list waits for the hosts, and after how many unanswered queries it does without one.
+/// How long the first list waits for all hosts to answer.
 const FIRST_LIST_TIME_MAX: Duration = Duration::from_secs(10);
+/// After this many unanswered queries, the first list no longer waits for a host.
 const FIRST_ATTEMPTS: u32 = 2;
 /// The shortest and the longest interval between two updates.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -41,11 +42,13 @@ pub(crate) struct Directory {
     /// `None` while there is no copy, or it is not complete.
     listed: watch::Sender<Option<Listed>>,
     last_request: Mutex<Option<Instant>>,
+    /// Signalled when a client makes a request.
     wanted: Notify,
 }
 
 impl Directory {
-    /// Returns the containers once they are known, and a receiver of later lists. The copy is kept while that lives.
+    /// Returns the containers once they are known, and a receiver of later lists. The copy is kept
+    /// current while the receiver lives.
     pub(crate) async fn subscribe(&self) -> (Listed, watch::Receiver<Option<Listed>>) {
         let mut receiver = self.listed.subscribe();
         *locked(&self.last_request) = Some(clock::now());
@@ -80,7 +83,7 @@ impl Directory {
         let mut fetches = FuturesUnordered::new();
         let mut hosts = Hosts::default();
         hosts
-            .follow_mesh(peers.us, peers.driver.snapshot().await?)
+            .sync_with_mesh(peers.us, peers.driver.snapshot().await?)
             .await;
 
         while self.has_client() {
@@ -110,7 +113,7 @@ impl Directory {
                 }
                 _ = peer_changes.changed() => {
                     tokio::time::sleep(PAUSE).await;
-                    hosts.follow_mesh(peers.us, peers.driver.snapshot().await?).await;
+                    hosts.sync_with_mesh(peers.us, peers.driver.snapshot().await?).await;
                 }
                 () = tokio::time::sleep_until(wake_at.into()) => {}
             }
@@ -131,6 +134,7 @@ impl Directory {
 #[derive(Default)]
 struct HostCopy {
     containers: Vec<Container>,
+    /// The version of the host's list that `containers` is a copy of.
     version: Option<u64>,
     /// The ids of its containers that have a DNS name.
     named: BTreeSet<Arc<str>>,
@@ -138,6 +142,7 @@ struct HostCopy {
     due: Option<Instant>,
     is_being_asked: bool,
     has_answered: bool,
+    /// The number of consecutive queries without an answer.
     unanswered: u32,
 }
 
@@ -146,7 +151,7 @@ struct HostCopy {
 struct Hosts(BTreeMap<PeerName, HostCopy>);
 
 impl Hosts {
-    async fn follow_mesh(&mut self, us: PeerName, snapshot: Arc<NodeSnapshot>) {
+    async fn sync_with_mesh(&mut self, us: PeerName, snapshot: Arc<NodeSnapshot>) {
         let reachable = snapshot.peers().filter(|(.., has_route)| *has_route);
         let reachable = BTreeSet::from_iter(reachable.map(|(peer, ..)| peer).chain([us]));
         self.0.retain(|peer, _| reachable.contains(peer));
@@ -245,8 +250,9 @@ impl Hosts {
 }
 
 impl HostCopy {
-    /// Drops the containers that have lost their DNS names. Those are gossiped and go before an address passes to another
-    /// container, so this holds even if the host's announcement is lost.
+    /// Drops the containers that have lost their DNS names. The removal of a name is gossiped
+    /// before the address passes to another container. A stale container is therefore dropped even
+    /// if the host's announcement is lost.
     fn follow_names(&mut self, named: BTreeSet<Arc<str>>) {
         if named == self.named {
             return;

@@ -15,7 +15,7 @@ use report::explain::{End, Evidence, Leg, Next, gateway, judge};
 use wire::quote::printable;
 use wire::{IpFamilies, Ipv6Prefix, PeerName, in_family};
 
-use super::ping::Means;
+use super::ping::ProbeServices;
 use super::responder::Responder;
 use super::traces::routes::lan_of;
 use crate::base::{clock, random, task};
@@ -65,7 +65,7 @@ type Replies = BTreeMap<PeerName, Option<Located>>;
 #[derive(Clone, Copy)]
 struct Inquiry<'a> {
     peers: &'a Responder,
-    means: &'a Means<'a>,
+    services: &'a ProbeServices<'a>,
     node: &'a NodeStatus,
     /// The peers that are lost or stopped.
     absent: &'a [(PeerName, Absence)],
@@ -88,7 +88,8 @@ impl Found {
         self.hosts[end].filter(|_| self.ends[end].interface.is_some())
     }
 
-    /// Returns that peer, unless it is too old for the queries about resolvers and gateways.
+    /// Like `holder`, but `None` if the peer's release is too old to answer queries about resolvers
+    /// and gateways.
     fn recent_holder(&self, end: usize) -> Option<PeerName> {
         let interface = self.ends[end].interface.as_ref()?;
         self.hosts[end].filter(|_| interface.answers_reach)
@@ -98,24 +99,24 @@ impl Found {
 /// Explains the path from one container to another, or between a container and another network.
 pub(crate) async fn explain(
     peers: &Responder,
-    means: &Means<'_>,
+    services: &ProbeServices<'_>,
     request: &Request,
 ) -> Result<Explanation, ExplainError> {
     let snapshot = peers.driver.snapshot().await?;
     let node = task::run_blocking(move || snapshot.status(clock::now())).await;
-    let absent = means.absent(&node);
+    let absent = services.absent(&node);
 
     let inquiry = Inquiry {
         peers,
-        means,
+        services,
         node: &node,
         absent: &absent,
-        prefix: prefix_for(request, means.endpoints.families().configured)?,
+        prefix: prefix_for(request, services.endpoints.families().configured)?,
     };
 
     let (from, to) = tokio::join!(
-        resolve(peers, means, inquiry.node, &request.from),
-        resolve(peers, means, inquiry.node, &request.to)
+        resolve(peers, services, inquiry.node, &request.from),
+        resolve(peers, services, inquiry.node, &request.to)
     );
 
     // A word that is unknown now may name a container of a host that is lost or stopped.
@@ -296,7 +297,7 @@ impl Inquiry<'_> {
 
     /// Returns the interface of a LAN that lies in Weft's range and has this address.
     async fn lan_in_range(&self, address: IpAddr) -> Option<String> {
-        let bridge = self.means.bridge.to_owned();
+        let bridge = self.services.bridge.to_owned();
         let (interface, subnet) = task::run_blocking(move || lan_of(&bridge, address)).await?;
         let start = subnet.ipv4()?.address().to_bits();
         self.node
@@ -377,14 +378,17 @@ impl Inquiry<'_> {
     /// Sends probes between two addresses of a subnet, and follows the tunnels between their hosts.
     async fn probe(&self, found: &Found, port: Option<Port>) -> Evidence {
         let Self {
-            peers, means, node, ..
+            peers,
+            services,
+            node,
+            ..
         } = self;
         let [from, to] = self.in_family(found.addresses);
         let [source, destination] = found.hosts;
         let [mut first, mut second] = found.ends.clone();
         tokio::join!(
-            confirm_absence(peers, means, from, &mut first),
-            confirm_absence(peers, means, to, &mut second)
+            confirm_absence(peers, services, from, &mut first),
+            confirm_absence(peers, services, to, &mut second)
         );
         if second.is_absent {
             second.lan_interface = self.lan_in_range(to).await;
@@ -426,14 +430,14 @@ impl Inquiry<'_> {
 /// Returns the addresses that a word stands for: at least one.
 async fn resolve(
     peers: &Responder,
-    means: &Means<'_>,
+    services: &ProbeServices<'_>,
     node: &NodeStatus,
     word: &str,
 ) -> Result<Vec<Ipv4Addr>, ExplainError> {
     if let Some(address) = parse_address(word) {
         return Ok(vec![wire::embedded_ipv4(address)]);
     }
-    let found = match means.addresses_of(word, node.names.clone()).await {
+    let found = match services.addresses_of(word, node.names.clone()).await {
         None => peers
             .status
             .explain_policy([word; 2], None)
@@ -525,9 +529,14 @@ fn describe_end(
 }
 
 /// Checks with ARP that an address is unused. One that no container has may still be in use, as behind an attached bridge.
-async fn confirm_absence(peers: &Responder, means: &Means<'_>, address: IpAddr, end: &mut End) {
+async fn confirm_absence(
+    peers: &Responder,
+    services: &ProbeServices<'_>,
+    address: IpAddr,
+    end: &mut End,
+) {
     if end.is_absent {
-        let found = tokio::time::timeout(TIMEOUT, means.find(address, peers.us)).await;
+        let found = tokio::time::timeout(TIMEOUT, services.find(address, peers.us)).await;
         end.is_absent = !matches!(found, Ok(Ok(Some(_))));
     }
 }

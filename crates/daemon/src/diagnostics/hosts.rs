@@ -101,6 +101,7 @@ pub(super) fn known(status: &Status) -> Vec<(PeerName, Host)> {
     all
 }
 
+/// Copies a host's answer into its entry, within the size limits.
 fn fill(host: &mut Host, summary: Summary) {
     let truncate = |text: &str| text.chars().take(TEXT_CHARS_MAX).collect::<String>();
     let bounded = |troubles: Vec<Trouble>| {

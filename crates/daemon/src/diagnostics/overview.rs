@@ -40,6 +40,7 @@ pub(crate) struct Summaries(Mutex<Known>);
 
 #[derive(Default)]
 struct Known {
+    /// When the next group of peers may be asked.
     due: Option<Instant>,
     /// When each peer was last asked, and its reply.
     peers: BTreeMap<PeerName, (Option<Instant>, Option<Arc<Kept>>)>,
@@ -140,7 +141,8 @@ impl Known {
         self.peers.insert(peer, (Some(clock::now()), kept));
     }
 
-    /// Follows the topology. A summary that exceeds the share of a larger network is dropped, and asked for again first.
+    /// Updates the set of peers. More peers mean less memory for each, so a summary that no longer
+    /// fits is dropped, and its peer is among the first to be asked again.
     fn set_peers(&mut self, peers: impl Iterator<Item = PeerName>) {
         self.peers = peers
             .map(|peer| (peer, self.peers.remove(&peer).unwrap_or_default()))
@@ -154,6 +156,7 @@ impl Known {
         }
     }
 
+    /// Returns the interval between two rounds of queries, in multiples of `PERIOD`.
     fn periods(&self) -> u32 {
         self.peers
             .len()
@@ -173,7 +176,7 @@ impl Summaries {
             let summary: Option<Summary> = peers.ask(peer, Query::Summary, TIMEOUT).await;
             self.with(|known| known.keep(peer, summary.as_ref()));
         };
-        join_all(self.take_turn().into_iter().map(ask)).await;
+        join_all(self.take_due_peers().into_iter().map(ask)).await;
 
         let this = Arc::clone(self);
         let namespaces = peers.namespaces();
@@ -187,7 +190,8 @@ impl Summaries {
         work(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn take_turn(&self) -> Vec<PeerName> {
+    /// Returns the peers to ask now, least recently asked first. Empty if no round is due.
+    fn take_due_peers(&self) -> Vec<PeerName> {
         self.with(|known| {
             let now = clock::now();
             if known.due.is_some_and(|due| now < due) {
@@ -295,7 +299,7 @@ mod tests {
     fn a_large_network_is_polled_less_often_but_its_peers_are_asked_at_the_same_rate() {
         let summaries = Summaries::default();
         assert_eq!(summaries.build(thousand(0), Vec::new()).period_secs, 4);
-        assert_eq!(summaries.take_turn().len(), 4 * ASKED_MAX);
+        assert_eq!(summaries.take_due_peers().len(), 4 * ASKED_MAX);
     }
 
     #[test]

@@ -127,7 +127,8 @@ impl OwnContainers {
         }
     }
 
-    /// Returns how other hosts know a project's storage, unless the operator shares it between hosts.
+    /// Returns the hash by which other hosts recognise a project's storage, and whether it is
+    /// writable. `None` if the operator has declared the storage as shared between hosts.
     pub(crate) fn storage_use(&self, project: &str, storage: &Storage) -> Option<StorageUse> {
         let digest = Sha256::digest(storage.identity(project));
         let digits = digest

@@ -59,7 +59,7 @@ pub(crate) enum PingError {
 }
 
 /// The services that a ping uses.
-pub(crate) struct Means<'a> {
+pub(crate) struct ProbeServices<'a> {
     pub(crate) driver: &'a Handle,
     pub(crate) plane: &'a Arc<Plane>,
     pub(crate) bridge: &'a str,
@@ -67,7 +67,7 @@ pub(crate) struct Means<'a> {
     pub(crate) records: Arc<HealthRecords>,
 }
 
-impl Means<'_> {
+impl ProbeServices<'_> {
     /// Measures the path to the peer or container that `word` names.
     pub(crate) async fn ping(&self, word: &str) -> Result<Ping, PingError> {
         let deadline = clock::now() + TIME_MAX;

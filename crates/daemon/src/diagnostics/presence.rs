@@ -29,8 +29,10 @@ const NOTICE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// Decides when to ask a neighbour for its table.
 struct QuerySchedule {
+    /// The number of queries sent so far.
     count: usize,
     has_answer: bool,
+    /// The number of lost peers at the last observation.
     lost: usize,
     interval: Duration,
     due: Instant,
@@ -68,8 +70,9 @@ pub(crate) async fn watch(peers: Arc<Responder>) {
     }
 }
 
-/// Returns the node's status and the number of lost peers. The table drops a peer's names with the peer, so
-/// `earlier_names` are those of the last observation.
+/// Updates the table of absent peers. Returns the node's status and the number of lost peers. The
+/// DNS table drops a peer's names when the peer disappears, so `earlier_names` supplies the names
+/// from the previous observation.
 fn observe(
     records: &HealthRecords,
     snapshot: &NodeSnapshot,
@@ -116,6 +119,7 @@ fn observe(
 }
 
 impl QuerySchedule {
+    /// Returns the neighbour to ask now, if a query is due. The interval backs off exponentially.
     fn next(&mut self, mesh: &MeshStatus, lost: usize) -> Option<PeerName> {
         let now = clock::now();
         if std::mem::replace(&mut self.lost, lost) != lost {
@@ -151,7 +155,7 @@ pub(crate) async fn announce_departure(peers: &Responder, cause: AbsenceCause) {
         age_secs: 0,
     };
     // A driver that hangs must not keep the daemon from stopping.
-    let _ = tokio::time::timeout(NOTICE_TIMEOUT * 2, tell_all(peers, notice)).await;
+    let _ = tokio::time::timeout(NOTICE_TIMEOUT * 2, send_notice_to_all(peers, notice)).await;
 }
 
 /// Forgets the absent peer with this name or nickname on all hosts. Returns whether there was one.
@@ -166,11 +170,11 @@ pub(crate) async fn announce_removal(peers: &Responder, word: &str) -> bool {
 
     task::run_blocking(move || records.save()).await;
     notice.nickname.clear();
-    tell_all(peers, notice).await;
+    send_notice_to_all(peers, notice).await;
     true
 }
 
-async fn tell_all(peers: &Responder, notice: AbsenceNotice) {
+async fn send_notice_to_all(peers: &Responder, notice: AbsenceNotice) {
     let Ok(snapshot) = peers.driver.snapshot().await else {
         return;
     };

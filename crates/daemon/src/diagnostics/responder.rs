@@ -57,6 +57,7 @@ pub(crate) struct Responder {
     flows: Option<Arc<Flows>>,
     bridge: String,
     tasks: Tasks,
+    /// The running packet captures, by the peer that requested each and its token.
     recordings: Arc<Mutex<BTreeMap<(PeerName, u16), Pending>>>,
 }
 
@@ -318,6 +319,7 @@ pub(super) fn summary(status: &Status) -> Summary {
     }
 }
 
+/// Describes the next hop on the route to a peer.
 fn hop(status: &Status, to: PeerName) -> Option<Hop> {
     let topology = Topology::new(&status.node.mesh);
     let next = topology.hop(to)?;

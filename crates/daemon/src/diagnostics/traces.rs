@@ -24,7 +24,7 @@ const ROUND_TIME: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// An interface with a certain address.
-struct Holder {
+struct FoundInterface {
     netns: Netns,
     name: String,
     /// The address that was looked for, with its prefix length.
@@ -34,7 +34,10 @@ struct Holder {
 }
 
 /// Returns the interfaces on the bridge that have each of two addresses, the bridge itself included.
-fn holders(bridge: &str, addresses: [IpAddr; 2]) -> io::Result<[Vec<Holder>; 2]> {
+fn interfaces_with_addresses(
+    bridge: &str,
+    addresses: [IpAddr; 2],
+) -> io::Result<[Vec<FoundInterface>; 2]> {
     let attachments = find_attachments(bridge).map_err(io::Error::other)?;
     let mut netlink = Netlink::open().map_err(io::Error::other)?;
     let exposed = netlink
@@ -67,7 +70,7 @@ fn holders(bridge: &str, addresses: [IpAddr; 2]) -> io::Result<[Vec<Holder>; 2]>
             ))
         };
         if let Some((end, cidr)) = match_end(0).or_else(|| match_end(1)) {
-            found[end].push(Holder {
+            found[end].push(FoundInterface {
                 netns,
                 name,
                 cidr,
@@ -79,7 +82,7 @@ fn holders(bridge: &str, addresses: [IpAddr; 2]) -> io::Result<[Vec<Holder>; 2]>
     Ok(found)
 }
 
-impl Holder {
+impl FoundInterface {
     /// Returns the interface's index, and its description with the route to `other`.
     fn describe(&self, other: IpAddr) -> io::Result<(u32, Interface)> {
         let read = || {
@@ -122,7 +125,7 @@ impl Holder {
 
 /// Describes the interfaces that have each of two addresses.
 pub(super) fn locate(bridge: &str, addresses: [IpAddr; 2]) -> io::Result<[Vec<Interface>; 2]> {
-    let found = holders(bridge, addresses)?;
+    let found = interfaces_with_addresses(bridge, addresses)?;
     let describe = |end: usize| {
         found[end]
             .iter()
@@ -136,16 +139,20 @@ pub(super) fn locate(bridge: &str, addresses: [IpAddr; 2]) -> io::Result<[Vec<In
 #[derive(Debug)]
 pub(super) struct Recording {
     to: IpAddr,
+    /// The capture in the container's network namespace, and the index of the container's
+    /// interface.
     container: (Recorder, u32),
-    /// For plain frames, and for those that the eBPF programs pass to the daemon behind their metadata.
+    /// Two captures on the host: one for plain frames, and one for frames that the eBPF programs
+    /// pass to the daemon with metadata in front.
     host: [Recorder; 2],
+    /// The addresses on which the container listens on the probed port.
     listeners: Vec<IpAddr>,
 }
 
 impl Recording {
     /// Begins to record at the destination.
     pub(super) fn at_destination(bridge: &str, flow: Flow) -> io::Result<Self> {
-        let [_, found] = holders(bridge, [flow.from, flow.to])?;
+        let [_, found] = interfaces_with_addresses(bridge, [flow.from, flow.to])?;
         let holder = found.first().ok_or(io::ErrorKind::AddrNotAvailable)?;
         let listeners = flow
             .port
@@ -156,7 +163,7 @@ impl Recording {
         })
     }
 
-    fn open(holder: &Holder, index: u32, flow: Flow) -> io::Result<Self> {
+    fn open(holder: &FoundInterface, index: u32, flow: Flow) -> io::Result<Self> {
         let open = |offset| Recorder::open([flow.from, flow.to], flow.token, offset);
         Ok(Self {
             to: flow.to,
@@ -209,7 +216,7 @@ impl Recording {
 
 /// Sends probes from the source, but only into a subnet of its interface: no peer can aim them at another network.
 pub(super) fn probe(bridge: &str, flow: Flow) -> io::Result<Probed> {
-    let [found, _] = holders(bridge, [flow.from, flow.to])?;
+    let [found, _] = interfaces_with_addresses(bridge, [flow.from, flow.to])?;
     let holder = found.first().ok_or(io::ErrorKind::AddrNotAvailable)?;
     let (index, interface) = holder.describe(flow.to)?;
     if interface.route != Route::Direct {

@@ -49,6 +49,7 @@ pub(crate) struct Neighbour {
 /// no more frames or time is up.
 #[derive(Debug)]
 pub(crate) struct Tripwire {
+    /// The random bytes that fill each marked frame.
     mark: [u8; 16],
     us: MacAddr,
     /// Each neighbour with its evidence for floods and for unicast.
@@ -61,11 +62,13 @@ pub(crate) struct Tripwire {
     leaks: BTreeMap<IpAddr, u32>,
 }
 
-/// The evidence that packets carry the marked frames: a bet on each possible tunnel overhead, in multiples of its stake.
+/// The statistical evidence that packets carry the marked frames. It is a sequential test, phrased
+/// as one bet for each possible tunnel overhead. Each bet starts at 1.
 ///
-/// Each round puts half of the bet on the drawn length, at the odds that chance gives among the lengths seen. That is
-/// fair against traffic that is independent of the draw, so the bet reaches `n` stakes at most once in `n` runs
-/// (Ville's inequality).
+/// Each round stakes half of a bet on a packet with the length of the frame just sent, at the odds
+/// that chance gives among the lengths seen. Unrelated traffic is independent of that random
+/// length, so it gains nothing on average. By chance alone, a bet therefore reaches `n` at most
+/// once in `n` runs (Ville's inequality).
 #[derive(Debug, Clone)]
 enum Evidence {
     Open(Vec<f32>),

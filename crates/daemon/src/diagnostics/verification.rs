@@ -53,8 +53,8 @@ pub(crate) fn verify(node: &NodeStatus, plane: &Plane, bridge: &str) -> io::Resu
         .iter()
         .map(|tunnel| (tunnel.link, tunnel.name))
         .collect();
-    let judged = used.iter().zip(&neighbours).zip(watch.tripwire.verdicts());
-    let connections = judged.map(|((connection, neighbour), verdict)| Connection {
+    let with_verdicts = used.iter().zip(&neighbours).zip(watch.tripwire.verdicts());
+    let connections = with_verdicts.map(|((connection, neighbour), verdict)| Connection {
         peer: topology.named(connection.remote),
         verdict,
         kind: kinds

@@ -57,14 +57,17 @@ pub(super) struct AddressWatcher {
     feed: Arc<Feed>,
     listener_changes: mpsc::Sender<ListenerChange>,
     published: Shared,
+    /// The addresses on which the server listens.
     open: Vec<Listener>,
     /// The sockets in `open` that the server does not have yet.
     unserved: Vec<Sockets>,
     /// The version of `resolv.conf` that was last read. `None` forces another read.
     resolv_conf_version: Option<FileVersion>,
+    /// The upstream resolvers in use.
     servers: Vec<SocketAddr>,
     /// The last errors logged, so that each is logged only once.
     listen_error: Option<String>,
+    /// The last error in reading `resolv.conf`.
     resolv_conf_error: Option<String>,
 }
 
@@ -129,6 +132,7 @@ impl AddressWatcher {
         })
     }
 
+    /// Binds the wanted listen addresses, marks the others as replaced, and publishes the result.
     fn refresh_listeners(&mut self) {
         let (bridges, exposed) = match self.bridge_addresses() {
             Ok(found) => found,
@@ -254,7 +258,8 @@ impl AddressWatcher {
         self.resolv_conf_version = None;
     }
 
-    /// Passes the new sockets to the server. It must know the upstream resolvers by now, because queries may be waiting.
+    /// Passes the new sockets to the server. The server must know the upstream resolvers by now,
+    /// because queries may be waiting.
     fn serve_new_sockets(&mut self) {
         for sockets in self.unserved.drain(..) {
             tracing::info!("Listening for DNS queries on {}", sockets.address());
@@ -387,6 +392,7 @@ impl AddressWatcher {
         }
     }
 
+    /// Gives the server its upstream resolvers, leaving out its own addresses.
     fn set_upstream(&mut self, nameservers: &[Nameserver]) {
         let address = |server: &Nameserver| {
             let index = server.interface.as_deref().map(interface_index);
@@ -441,6 +447,7 @@ impl FileVersion {
     }
 }
 
+/// Returns the index of an interface that is given by name or number, or 0 if it is unknown.
 fn interface_index(name: &str) -> u32 {
     let link = Netlink::open().and_then(|mut netlink| netlink.link(name));
     link.ok()

@@ -12,13 +12,14 @@ pub(crate) type Release = Box<dyn FnOnce(bool) + Send>;
 
 /// Filters queries by network policy.
 pub(crate) trait Screen: Send + Sync {
-    /// Returns what the client's rules do with a query. A blocked one gets NXDOMAIN.
+    /// Returns the verdict of the client's policy rules on a DNS query. A blocked query gets
+    /// NXDOMAIN.
     fn judge(&self, client: IpAddr, name: Option<&str>) -> Outcome;
 
     /// Returns whether the addresses of a name must be allowed before the client gets them.
     fn must_learn(&self, client: IpAddr, name: &str) -> bool;
 
-    /// Allows those addresses, and then calls `release`, on any thread.
+    /// Allows the client to reach the resolved addresses, and then calls `release`, on any thread.
     fn learn(&self, client: IpAddr, resolved: Resolved, release: Release);
 }
 
@@ -35,6 +36,7 @@ pub(crate) struct Hooks {
 }
 
 impl Hooks {
+    /// Returns whether network policy blocks a query, and reports a blocked query to the observer.
     pub(super) fn refuses(&self, client: IpAddr, query: &[u8]) -> bool {
         let Some(screen) = &self.screen else {
             return false;
@@ -51,7 +53,8 @@ impl Hooks {
         is_blocked
     }
 
-    /// Reports a response. Returns its addresses and the screen, if that must learn them before the client gets it.
+    /// Reports a DNS response to the observer. If network policy must allow its addresses before
+    /// the client gets it, returns the policy hook and those addresses.
     pub(super) fn inspect(
         &self,
         client: IpAddr,

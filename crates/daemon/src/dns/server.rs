@@ -52,6 +52,7 @@ pub(super) struct Config {
     pub(super) scopes: Scopes,
     pub(super) upstream_timeout: Duration,
     pub(super) hooks: Hooks,
+    /// The seed of the forwarder's random numbers.
     pub(super) seed: [u8; 32],
 }
 
@@ -68,6 +69,7 @@ enum ReplyTo {
 struct UdpListener {
     id: u64,
     socket: ServerSocket,
+    /// The responses to send in the next batch.
     outbox: SendBatch,
 }
 
@@ -107,11 +109,14 @@ struct Server {
     deferred: Deferred<ReplyTo>,
     upstream: DnsForwarder<ReplyTo>,
     feed: Arc<Feed>,
+    /// Name changes that were taken from the feed but are not applied yet.
     changes: VecDeque<ZoneChange>,
     commands: Vec<ServerCommand>,
+    /// Requests to the TCP task to query an upstream resolver.
     exchanges: mpsc::Sender<Exchange>,
     published: Shared,
     counters: Arc<QueryCounters>,
+    /// The epoll instance.
     poll: OwnedFd,
     listeners: Vec<UdpListener>,
     last_listener_id: u64,
@@ -120,9 +125,11 @@ struct Server {
     streams: HashMap<u64, oneshot::Sender<Vec<u8>>>,
     last_stream_id: u64,
     hooks: Hooks,
-    /// The responses that wait for network policy, which limits their number.
+    /// The responses that wait until network policy has allowed their addresses. Network policy
+    /// limits how many can wait.
     held: HashMap<u64, (ReplyTo, Vec<u8>)>,
     last_held_id: u64,
+    /// The receive buffers for UDP queries.
     inbox: RecvBatch,
     /// The queries of the current batch to forward: the index of each, and its client's response size limit.
     forwarded: Vec<(usize, usize)>,
@@ -307,7 +314,8 @@ impl Server {
     }
 
     fn listen(&mut self, socket: ServerSocket) {
-        // The socket may hold queries that the previous daemon would have answered.
+        // Apply the pending names first. A socket inherited in a handover may already hold queries,
+        // which must get the same responses as from the previous daemon.
         self.apply_all_changes();
 
         self.last_listener_id += 1;
@@ -490,6 +498,7 @@ impl Server {
         }
     }
 
+    /// Executes one output of the forwarder.
     fn perform(&mut self, output: ForwarderOutput<ReplyTo>, now: Instant) {
         match output {
             ForwarderOutput::Open { port, server } => match self.open(port, server) {

@@ -122,7 +122,8 @@ impl Streams {
         }
     }
 
-    /// Admits a client if it has fewer connections than there are free slots.
+    /// Admits a client if it has fewer connections than there are free slots. One client therefore
+    /// gets at most half of the slots.
     fn admit(&mut self, stream: TcpStream, from: IpAddr) {
         let count = self.connections.get(&from).copied().unwrap_or(0);
         if count >= CONNECTIONS_MAX - self.connection_count {

@@ -152,7 +152,7 @@ impl Owner {
     }
 }
 
-/// The addresses that one owner holds in the allocator.
+/// The addresses that are allocated to one owner.
 #[derive(Debug, Clone)]
 pub(super) struct Holding {
     pub(super) id: EndpointId,
@@ -212,7 +212,7 @@ impl Allocator {
         Ok(holdings.map(|holdings| holdings.into_iter().map(Holding::from).collect()))
     }
 
-    /// Returns what one owner holds, if anything.
+    /// Returns the addresses that are allocated to one owner, if any.
     pub(super) async fn holding(&self, id: &EndpointId) -> Result<Option<Holding>, AddressError> {
         let ident = id.to_string();
         let mut holdings = self.list().await?.into_iter().flatten();
@@ -267,6 +267,7 @@ impl Allocator {
         })
     }
 
+    /// Sends the allocator a claim for an exact address, or a request for any address in a subnet.
     async fn obtain(
         &self,
         owner: &Owner,

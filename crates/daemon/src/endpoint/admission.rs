@@ -14,14 +14,15 @@ use super::addresses::AddressError;
 
 /// A pending decision, or the reason for a refusal.
 pub(crate) type Decision<'a, T> = Pin<Box<dyn Future<Output = Result<T, String>> + Send + 'a>>;
-/// The decision about an interface. It has the addresses whose tracked connections must not count as established.
+/// The decision about a new interface. On success, it lists the addresses whose conntrack entries
+/// must not count as established connections.
 pub(crate) type Admitted<'a> = Decision<'a, Vec<Ipv4Addr>>;
 
 /// Why a host refuses the options of network policy.
 const POLICY_OFF: &str = "the container has options of network policy, which this host does not enforce: launch Weft with \
      --policy, or on Kubernetes use a NetworkPolicy";
 
-/// What a container asks of network policy.
+/// The network policy settings of a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Confinement {
     /// Its options, such as `weft.ingress`.
@@ -37,9 +38,10 @@ pub(crate) enum WayOut {
     /// No runtime decides. The container gets the route if its egress rules name a destination there.
     #[default]
     ByRules,
-    /// Its runtime would give it a second interface. If it has rules, this host is its gateway instead.
+    /// The runtime would give the container a second interface for outside traffic. If the
+    /// container has rules, this host becomes its gateway instead.
     InPlaceOfRuntime,
-    /// It has what its runtime has given it, which may be nothing.
+    /// The container has only the routes that its runtime has given it, which may be none.
     OfRuntime,
 }
 
@@ -52,10 +54,10 @@ pub(crate) struct Candidate {
     pub(crate) port: String,
     pub(crate) mac: MacAddr,
     pub(crate) addresses: Vec<Cidr>,
-    /// Whether it has no address so far.
+    /// Whether the interface has no address so far.
     pub(crate) is_new: bool,
     pub(crate) confinement: Confinement,
-    /// Whether it gets this host as its default gateway.
+    /// Whether the interface gets this host as its default gateway.
     pub(crate) has_default_route: bool,
 }
 
@@ -64,7 +66,8 @@ pub(crate) trait Admission: Send + Sync {
     /// Returns once the rules for this interface, if it needs any, are in the kernel.
     fn admit(&self, candidate: Candidate) -> Admitted<'_>;
 
-    /// Returns itself if it enforces the options of containers, and not NetworkPolicies.
+    /// Returns `self` if this implementation enforces per-container options, and `None` if it
+    /// enforces Kubernetes NetworkPolicies.
     fn for_containers(&self) -> Option<&dyn ContainerAdmission> {
         None
     }
@@ -74,8 +77,9 @@ pub(crate) trait Admission: Send + Sync {
 pub(crate) trait ContainerAdmission: Send + Sync {
     fn parse(&self, keys: &Keys) -> Result<Options, String>;
 
-    /// Lets an admitted interface enter a sandbox, unless the rules of one of its interfaces do not tolerate another. Returns
-    /// its options, and its address if this host is to be its gateway.
+    /// Lets an admitted interface enter a sandbox. Fails if the sandbox would then have several
+    /// interfaces and the rules of one of them forbid that. Returns the interface's options, and
+    /// its address if this host is to be its gateway.
     fn join(&self, port: &str, sandbox: &str) -> Decision<'_, (Arc<Options>, Option<Ipv4Cidr>)>;
 
     /// Publishes ports for an interface whose gateway is this host. An empty list withdraws them.
@@ -84,7 +88,8 @@ pub(crate) trait ContainerAdmission: Send + Sync {
 
 /// Reads the endpoint table, and must not miss a container that lives only for a moment.
 pub(crate) trait Observer: Send + Sync {
-    /// Called when the table has a new interface, before that comes up, and when it has the name of its container. May block.
+    /// Called when the table has a new interface, before the interface comes up, and again when the
+    /// table has the name of its container. May block.
     fn read_table(&self);
 }
 
@@ -120,7 +125,7 @@ impl Gate {
     }
 
     /// Makes every observer read the endpoint table. May block.
-    pub(super) fn tell_observers(&self) {
+    pub(super) fn notify_observers(&self) {
         for observer in &self.observers {
             observer.read_table();
         }

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use super::service::Endpoints;
 
 impl Endpoints {
-    /// Runs until the daemon stops, if the firewall needs the addresses. Start it after those in use have been claimed.
+    /// Runs until the daemon stops, if the firewall needs the addresses. Start it after the
+    /// addresses in use have been claimed.
     pub(super) async fn publish_allocated(self) {
         let is_needed = self.steps.host.call(|host| Ok(host.needs_allocated()));
         if !is_needed.await.unwrap_or(false) {

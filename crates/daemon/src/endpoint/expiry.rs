@@ -16,7 +16,8 @@ use super::steps::Steps;
 use super::worker::Workers;
 use crate::base::task;
 
-/// The interval between scans. The end of an interface is noticed at once, that of a namespace without one only by a scan.
+/// The interval between scans. The removal of an interface is noticed at once. The end of a
+/// namespace that has no interface of Weft's is noticed only by a scan.
 const SCAN_PERIOD: Duration = Duration::from_secs(15);
 
 /// Scans now and then periodically.
@@ -53,6 +54,8 @@ impl Steps {
         }
     }
 
+    /// Returns whether an endpoint has ended: it has lost its interface, or its watched namespace
+    /// no longer exists.
     async fn is_gone(&self, id: &EndpointId) -> Result<bool, AddressError> {
         let veths = self.veths.clone();
         let endpoint = id.clone();

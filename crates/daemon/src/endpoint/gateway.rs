@@ -14,12 +14,12 @@ use super::record::{Gateway, Record};
 use super::routing::Routing;
 use super::steps::Steps;
 
-/// The owner that holds an address for a moment, to find a free one for the host.
+/// A temporary owner in the allocator, which is used to find a free address for the host.
 const FINDER: &str = "weave:gateway";
 
 impl Steps {
-    /// Returns the routing of an endpoint, and warnings if it is incomplete. If this host is to be the gateway, it is
-    /// exposed in the endpoint's subnet, and stays so.
+    /// Returns the routing of an endpoint, and warnings if it is incomplete. If this host is to be
+    /// the gateway, the host is exposed in the endpoint's subnet, and stays exposed.
     pub(super) async fn prepare_routing(
         &self,
         record: &Record,
@@ -162,7 +162,9 @@ impl Steps {
             return Ok(first);
         }
 
-        // The allocator answers with the address that the host has in a smaller subnet, so another owner has to ask.
+        // The host already has an address in a smaller subnet, and the allocator returns that
+        // address whenever the host asks. So a temporary owner allocates a free address and
+        // releases it, and the host then claims it.
         let _guard = ALLOCATION_LOCK.lock().await;
         let held = self.allocator.holding(&host.id).await?;
         if let Some(cidr) = held

@@ -44,7 +44,7 @@ impl GarbageCollector {
     ) -> Task {
         let mut liveness = Liveness::default();
         liveness.handle_scan(self.plugged.borrow_and_update().clone());
-        // That pass missed the interfaces that were tagged only now.
+        // The reconciler's last pass missed the interfaces that were tagged only during this start.
         for id in present {
             liveness.handle_attached(id);
         }
@@ -92,7 +92,8 @@ impl GarbageCollector {
     }
 
     async fn run(mut self, mut liveness: Liveness, tasks: Tasks) -> Result<(), Infallible> {
-        // Scans of the host are rate-limited, but a user who removes a container may reuse its address at once.
+        // The owners that have just exited. They are checked at once, because scans of the host are
+        // rate-limited and a user who removes a container may reuse its address immediately.
         let mut exited = BTreeSet::new();
         let mut check = None;
         loop {
@@ -102,11 +103,11 @@ impl GarbageCollector {
             }
 
             tokio::select! {
-                Some(vacated) = async { Some(check.as_mut()?.await) } => {
+                Some(owners_without_interface) = async { Some(check.as_mut()?.await) } => {
                     check = None;
                     let attaching = self.workers.with_sandbox();
                     // After an error, the next scan decides.
-                    for id in vacated.iter().flatten().filter(|id| !attaching.contains(id)) {
+                    for id in owners_without_interface.iter().flatten().filter(|id| !attaching.contains(id)) {
                         liveness.handle_vacated(id);
                     }
                 }
@@ -115,7 +116,8 @@ impl GarbageCollector {
                         return wait_to_be_stopped().await;
                     }
                     let mut plugged = self.plugged.borrow_and_update().clone();
-                    // A worker holds its namespace open, whatever became of the interface.
+                    // An endpoint whose worker holds its namespace open counts as alive, even
+                    // without an interface.
                     plugged.extend(self.workers.with_sandbox());
                     liveness.handle_scan(plugged);
                 }
@@ -150,18 +152,20 @@ impl GarbageCollector {
         }
     }
 
+    /// Passes a change of an owner's liveness to the node. If the owner has ended, also cancels its
+    /// requests and clears its addresses and names from the table.
     async fn forward_event(&self, id: EndpointId, event: LivenessEvent) -> Result<(), Stopped> {
         let ident = id.to_string();
         tracing::debug!(ident, ?event, "container");
         let event = match event {
-            // Either ends the countdown to the release of its addresses.
+            // Both events cancel the delayed release of the owner's addresses.
             LivenessEvent::Started | LivenessEvent::Suspended => ContainerEvent::Started,
             LivenessEvent::Died => ContainerEvent::Died,
             LivenessEvent::Destroyed => ContainerEvent::Destroyed,
         };
 
         if event != ContainerEvent::Started {
-            self.workers.tell_death(&id);
+            self.workers.notify_owner_ended(&id);
             self.steps.table.apply(TableEvent::ReleasedAll(id.clone()));
         }
 

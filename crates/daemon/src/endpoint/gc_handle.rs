@@ -27,8 +27,8 @@ pub(super) enum Report {
 
 /// Sends reports to the garbage collector; cheap to clone.
 ///
-/// Only Docker's endpoints need them. One with a `ManagedId` ends with its interface, or when its runtime deletes it or
-/// leaves it out of a garbage collection.
+/// Only Docker's endpoints need such reports. An endpoint with a `ManagedId` ends with its
+/// interface, or when its runtime deletes it or leaves it out of a garbage collection.
 #[derive(Clone)]
 pub(crate) struct GcHandle(mpsc::Sender<Report>);
 

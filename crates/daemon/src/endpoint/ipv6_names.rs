@@ -13,8 +13,8 @@ use super::steps::Steps;
 use crate::dns::Dns;
 
 impl Steps {
-    /// Updates the name table if the addresses have changed. Even without a prefix this happens once, because it may have markers
-    /// from the previous daemon.
+    /// Updates the name table if the addresses have changed. Even without a prefix this happens
+    /// once, because the name table may still have IPv6 markers from the previous daemon.
     pub(super) async fn publish_ipv6_addresses(&self) {
         let prefix = self.host.families.configured.prefix();
         let mut published = self.published_ipv6.lock().await;

@@ -44,7 +44,7 @@ pub(crate) struct Checked {
 #[derive(Default)]
 pub(crate) struct Collected {
     pub(crate) deleted: Vec<ManagedId>,
-    /// Not listed, but possibly in use.
+    /// The endpoints that the runtime did not list, but that were kept because they may be in use.
     pub(crate) spared: Vec<ManagedId>,
     pub(crate) failed: Vec<(ManagedId, AddressError)>,
 }
@@ -71,7 +71,8 @@ impl Endpoints {
             }
         }
 
-        // Only the allocator would remember the endpoint.
+        // Such an endpoint has no interface to carry a tag, so without the allocator nothing would
+        // remember it.
         if !self.is_allocating().await? {
             return Err(AddressError::NotEnabled);
         }
@@ -251,8 +252,10 @@ impl Endpoints {
 
     /// Deletes an endpoint that its runtime has not listed, and returns whether it did.
     ///
-    /// A CNI runtime lists only what it attached itself, which is nothing if a plugin such as Multus did that. So the
-    /// namespace decides, and the list only for an endpoint that has neither an interface nor a namespace to watch.
+    /// A CNI runtime lists only what it attached itself, which is nothing if a plugin such as
+    /// Multus did the attaching. A CNI endpoint is therefore deleted only if its namespace has
+    /// ended. The list is trusted only for an endpoint that has neither an interface nor a
+    /// namespace to watch, and only if the list is not empty (`lists_others`).
     async fn collect(&self, id: &ManagedId, lists_others: bool) -> Result<bool, AddressError> {
         if id.runtime() == CNI {
             let ident = EndpointId::from(id.clone());

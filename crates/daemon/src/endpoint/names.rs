@@ -24,7 +24,8 @@ pub(super) struct NameOwner {
 }
 
 impl NameOwner {
-    /// The names of a pair in a Docker network belong to its container.
+    /// Returns the owner for a veth pair in a Docker network, whose names are registered under its
+    /// container's id.
     pub(super) fn of_pair(endpoint: &EndpointId, container: &str) -> Self {
         Self {
             endpoint: endpoint.clone(),
@@ -46,7 +47,8 @@ impl From<&EndpointId> for NameOwner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Adding {
     All,
-    /// Those that it did not have last time, so that reconciliation does not undo `dns-remove`.
+    /// Only the names that the owner did not have last time, so that reconciliation does not undo
+    /// `dns-remove`.
     New,
     /// As `New`, for an address that the allocator holds under the id of a pair, or not at all.
     NewOfPair,
@@ -67,6 +69,7 @@ pub(super) struct Names {
     /// False with `--no-dns`.
     is_enabled: bool,
     table: Table,
+    /// The addresses that were attached with `--without-dns`.
     unnamed: Unnamed,
 }
 
@@ -203,6 +206,7 @@ impl Names {
             .await
     }
 
+    /// Registers one name for each of the addresses. Returns a warning if that fails.
     async fn register(
         &self,
         id: &str,

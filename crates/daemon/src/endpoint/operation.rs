@@ -54,9 +54,11 @@ pub(super) enum Operation {
         cidr: Option<Ipv4Cidr>,
         mac: Option<MacAddr>,
     },
-    /// Records which container uses such a pair, and brings its DNS names up to date.
+    /// Records which container uses a veth pair from `CreatePair`, and brings its DNS names up to
+    /// date.
     SetPairUser(String, PairUser, OwnNames),
-    /// Deletes such a pair and its DNS names. Docker Engine releases the address afterwards.
+    /// Deletes a veth pair from `CreatePair` and its DNS names. Docker Engine releases the address
+    /// afterwards.
     DeletePair(String),
 }
 
@@ -109,7 +111,8 @@ impl Operation {
             || matches!(self, Self::Claim { ends_with_owner, .. } if *ends_with_owner)
     }
 
-    /// Returns whether it fails, rather than waiting for long behind an operation that waits for an address.
+    /// Returns whether the operation times out if it is queued behind another one that waits for an
+    /// address.
     pub(super) fn has_timeout(&self) -> bool {
         let wait = self.request().map(|request| request.wait);
         wait == Some(WaitPolicy::Short) || matches!(self, Self::Expire)

@@ -98,7 +98,8 @@ impl Endpoints {
         Ok((options, routing))
     }
 
-    /// Publishes the ports of a pair's container, if it has rules. Its runtime publishes those of any other.
+    /// Publishes the ports of a pair's container, if the container has rules. The runtime publishes
+    /// the ports of containers without rules.
     pub(crate) async fn publish_for_pair(
         &self,
         pair: &LibnetworkVeth,
@@ -156,7 +157,7 @@ impl Endpoints {
         if let Ok(Some(id)) = owner_of(pair).await {
             self.steps.table.apply(TableEvent::Named(id, name));
             let gate = self.steps.gate.clone();
-            task::run_blocking(move || gate.tell_observers()).await;
+            task::run_blocking(move || gate.notify_observers()).await;
         }
     }
 
@@ -178,7 +179,7 @@ impl Endpoints {
 
         let before = self.steps.user_of(&id, pair);
         let operation = Operation::SetPairUser(pair.to_owned(), user, names);
-        // It is cancelled if the pair is being deleted.
+        // The operation is cancelled if the pair is being deleted.
         let result = self.workers.run(&id, operation).await;
         result.is_ok() && before.is_none() && self.steps.user_of(&id, pair).is_some()
     }
@@ -273,7 +274,8 @@ impl Steps {
             self.table.apply(event);
         };
 
-        // This comes first, so that a deletion finds the endpoint if the kernel removes the pair meanwhile.
+        // Record the user first, so that a deletion finds the endpoint if the kernel removes the
+        // pair meanwhile.
         let before = self.user_of(id, pair);
         set_user(Some(user.clone()));
         if tag_pair(pair, &user.container).await.is_none() {

@@ -25,7 +25,8 @@ impl Endpoints {
             }
         }
 
-        // A start also takes over the addresses that a pod gave itself, but only those that the allocator grants count.
+        // At a start, the table also adopts addresses that a pod has configured itself. Network
+        // policy must trust only the addresses that the allocator has granted.
         let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
         let mut allocated = BTreeMap::from_iter(
             holdings

@@ -103,7 +103,9 @@ impl Endpoints {
         let owner = NameOwner::of_pair(&endpoint, id);
         // A pair that Weave Net created is tagged with its container's id, so it is recognised by the name of its port.
         let is_pair = endpoint.is_libnetwork() || !interface.host_name.starts_with(PORT_PREFIX);
-        // The runtime reports the names of a pair later; only a suspension has to precede the stored names.
+        // The runtime reports the names of a pair later, so none are registered here. The container
+        // is still inspected: if its names are suspended, the name table must know that before the
+        // stored names are restored.
         let is_named_later = (is_pair && tag.is_container()) || endpoint.managed().is_some();
         let addresses = if is_named_later { &[] } else { addresses };
 

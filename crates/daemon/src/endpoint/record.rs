@@ -23,7 +23,8 @@ pub(crate) struct Record {
 }
 
 impl Record {
-    /// Returns the routing of a container whose gateway is this host. A default route that it has already stays in force.
+    /// Returns the routing of a container whose gateway is this host. The high metric keeps an
+    /// existing default route of the container in force.
     pub(super) fn through_host() -> Self {
         Self {
             gateway: Some(Gateway::Host),

@@ -17,7 +17,8 @@ pub(crate) struct Refresh {
     pub(crate) container: String,
     pub(crate) pid: u32,
     pub(crate) names: OwnNames,
-    /// Whether the container has just started. The addresses of its previous run then lose the names from `dns-add` too.
+    /// Whether the container has just started. If so, the addresses of its previous run also lose
+    /// the names that were added with `dns-add`.
     pub(crate) has_started: bool,
 }
 
@@ -45,8 +46,11 @@ pub(super) async fn interface_of(pid: u32) -> Result<Option<Found>, AttachError>
 }
 
 impl Refresh {
-    /// Names those addresses of an owner that are on the interface, and no others. Only the owner's worker may call this,
-    /// because an attachment in progress has its names before its addresses. The container's pairs have names of their own.
+    /// Registers the owner's names for the addresses that are on its interface, and removes them
+    /// from its other addresses. Only the owner's worker may call this: an attachment in progress
+    /// registers names before it configures addresses, and would lose them. The addresses of the
+    /// container's veth pairs in Docker networks are left alone, because they have names of their
+    /// own.
     pub(super) async fn apply(&self, id: &EndpointId, names: &Names, table: &Table) {
         // The garbage collector handles a container that has exited.
         let Ok(found) = interface_of(self.pid).await else {

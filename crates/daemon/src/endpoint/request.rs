@@ -23,7 +23,8 @@ pub(crate) enum Sandbox {
     Process(u32),
     /// A name as in `ip netns`, or a path.
     Netns(String),
-    /// One that a runtime names. A daemon in a container may not see it under the same path.
+    /// A namespace that a runtime names. A daemon in a container may not see it under the same
+    /// path.
     Callers(CallersNetns),
 }
 
@@ -33,7 +34,8 @@ pub(crate) struct CallersNetns {
     pub(crate) path: String,
     /// The inode that the path must lead to.
     pub(crate) inode: Option<u64>,
-    /// The caller's descriptor of it, which makes the path a mere label.
+    /// The caller's file descriptor for the namespace. If it is present, `path` is only used as a
+    /// label.
     pub(crate) descriptor: Option<Arc<OwnedFd>>,
 }
 
@@ -86,7 +88,7 @@ pub(crate) struct Request {
     pub(crate) hairpin: bool,
     /// What is stored for an endpoint with a `ManagedId`.
     pub(crate) record: Option<Record>,
-    /// What it asks of network policy.
+    /// The network policy settings of the endpoint.
     pub(crate) confinement: Confinement,
 }
 
@@ -111,8 +113,9 @@ impl Request {
         }
     }
 
-    /// Returns which free address is allocated. Runtimes replace containers quickly, and others may still send to the old
-    /// one, so they get the address that has been free for longest.
+    /// Returns which free address is allocated. Runtimes replace containers quickly, and other
+    /// containers may still send to the old address. A runtime's endpoint therefore gets the
+    /// address that has been free for longest.
     pub(super) fn order(&self, otherwise: Order) -> Order {
         let Some(record) = &self.record else {
             return otherwise;

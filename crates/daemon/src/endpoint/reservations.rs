@@ -1,7 +1,9 @@
-//! Addresses that a runtime reserves by value, as Docker's libnetwork does. Each has an owner of its own with a random id.
+//! Addresses that a runtime reserves by value, as Docker's libnetwork does. Each has an owner of
+//! its own with a random id.
 //!
-//! A reservation is either for a pair that is about to be created, and ends with that, or *lasting*: it has no interface of
-//! Weft's, like a gateway, and stays until the runtime gives it up.
+//! There are two kinds. A reservation for a veth pair that is about to be created ends with that
+//! pair. A *lasting* reservation, such as a network's gateway, has no interface of Weft's, and
+//! stays until the runtime gives it up.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -107,8 +109,9 @@ impl Endpoints {
 
     /// Releases a reserved address. Returns false if nothing holds it.
     ///
-    /// A runtime may release an address that it got before a reset, and that has another owner by now. That owner keeps it.
-    /// Without an interface, only the `prefix_lens` of the releasing pool tell the two apart.
+    /// A runtime may release an address that it got before a reset, and that has another owner by
+    /// now. That owner keeps it. Without an interface, the old and the new reservation can be told
+    /// apart only by comparing the prefix length with `prefix_lens`, those of the releasing pool.
     pub(crate) async fn release_address(
         &self,
         address: Ipv4Addr,
@@ -129,6 +132,7 @@ impl Endpoints {
         Ok(true)
     }
 
+    /// Releases an address if it is only reserved, and on no interface.
     async fn release_reservation(
         &self,
         holder: &Holding,
@@ -149,7 +153,8 @@ impl Endpoints {
     ) -> Result<EndpointId, PairError> {
         let address = cidr.address();
         let Some(holder) = self.holder_of(address).await? else {
-            // The runtime has remembered the address longer than the daemon.
+            // The runtime still remembers a reservation that the daemon has lost, so claim the
+            // address again.
             let id = new_id()?;
             self.ask(claim(&id, cidr, true)).await?;
             return Ok(id);
@@ -177,7 +182,8 @@ impl Endpoints {
         holder: &Holding,
         address: Ipv4Addr,
     ) -> Result<bool, AddressError> {
-        // Weave Net's driver holds an address under its own text, which no interface has as its tag.
+        // Weave Net's driver uses the address itself as the owner's id. No interface has such a
+        // tag, so look for the address on the interfaces instead.
         if holder.id == EndpointId::Container(address.to_string()) {
             let mut in_use = self
                 .list()

@@ -211,6 +211,7 @@ impl Restorer {
         tags
     }
 
+    /// Returns the allocated addresses of each owner.
     async fn held(&self) -> Result<BTreeMap<EndpointId, Vec<Ipv4Cidr>>, AddressError> {
         let holdings = self.allocator.holdings().await?.unwrap_or_default();
         Ok(holdings
@@ -253,6 +254,7 @@ impl Restorer {
         task
     }
 
+    /// Sends the claims, and retries those that conflict. Signals `settled` after the first round.
     async fn keep_claiming(self, mut claims: Claims, settled: tokio::sync::oneshot::Sender<()>) {
         let mut settled = Some(settled);
         loop {

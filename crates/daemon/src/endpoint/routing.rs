@@ -22,8 +22,8 @@ pub(crate) struct Routing {
 }
 
 impl Routing {
-    /// Applies a record to an endpoint with these addresses, on a host with those `exposed`. Without its gateway, a route
-    /// that needs one is left out.
+    /// Applies a record to an endpoint with these `addresses`. `exposed` are the host's addresses
+    /// on the bridge. If the gateway is missing, routes that need it are left out.
     pub(super) fn new(record: &Record, addresses: &[Cidr], exposed: &[Cidr]) -> Self {
         let gateway = record.gateway.and_then(|gateway| match gateway {
             Gateway::Address(address) => Some(address),
@@ -55,8 +55,9 @@ impl Routing {
         }
     }
 
-    /// Adapts IPv4 routing to an interface with these addresses. Only this host is known to have the derived address of
-    /// the gateway, so only a default route through it gets an IPv6 counterpart.
+    /// Adapts IPv4 routing to an interface with these addresses. An IPv6 default route is added
+    /// only if the gateway is this host, because no other gateway is known to have the IPv6 address
+    /// that is derived from its IPv4 address.
     pub(super) fn for_addresses(mut self, record: &Record, addresses: &[Cidr]) -> Self {
         let prefix = addresses.iter().find_map(|cidr| match cidr.address() {
             IpAddr::V6(address) => Some(Ipv6Prefix::of(address)),

@@ -62,10 +62,12 @@ pub(crate) struct Inspected {
     pub(crate) container: Container,
     /// Its first process, if it runs.
     pub(crate) pid: Option<u32>,
-    /// Whether that number means the same process to this daemon. It does not in another PID namespace.
+    /// Whether `pid` means the same process to this daemon. It does not if the runtime is in
+    /// another PID namespace.
     pub(crate) is_visible: bool,
     pub(crate) names: OwnNames,
-    /// Whether IPv6 is to be turned on for its interface, because its runtime turns it off unasked.
+    /// Whether Weft must enable IPv6 on the container's interface, because the runtime disables it
+    /// by default.
     pub(crate) enables_ipv6: bool,
     /// What its configuration asks of network policy.
     pub(crate) confinement: Confinement,
@@ -80,7 +82,8 @@ pub(crate) struct OwnNames {
     pub(crate) withheld: Vec<String>,
     /// Whether all names of the container are to be out of DNS for now.
     pub(crate) is_suspended: bool,
-    /// Whether the container is being stopped, and so leaves the names that it shares.
+    /// Whether the container is being stopped, and so is removed from the DNS names that it shares
+    /// with other containers.
     pub(crate) is_stopping: bool,
 }
 

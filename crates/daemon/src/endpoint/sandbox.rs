@@ -116,7 +116,8 @@ impl OpenSandbox {
         let is_default = interface == DEFAULT_INTERFACE;
         let id = match requested {
             Some(id @ EndpointId::Managed(_)) => {
-                // A runtime could never delete an endpoint that has another id than the one it asked for.
+                // Refuse an interface that exists under another id. The runtime only knows the id
+                // that it asked for, so it could never delete the endpoint.
                 if is_attached
                     && !is_unclaimed
                     && existing.as_ref().is_none_or(|tag| tag.id() != id)
@@ -130,7 +131,7 @@ impl OpenSandbox {
                 id
             }
             // A restarted container gets a new id if other containers still run in its old namespace.
-            Some(id) if is_default && (is_attached || !veths.lives_on(&id)?) => id,
+            Some(id) if is_default && (is_attached || !veths.is_namespace_in_use(&id)?) => id,
             Some(_) | None if is_default => EndpointId::Namespace(namespace.id()),
             Some(_) | None => EndpointId::Interface(namespace.id(), interface.clone()),
         };

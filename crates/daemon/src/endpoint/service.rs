@@ -476,6 +476,7 @@ impl Endpoints {
         }
     }
 
+    /// Opens the network namespace of a target on a blocking thread.
     async fn enter(&self, target: &Target) -> Result<Arc<OpenSandbox>, TargetError> {
         let target = target.clone();
         let veths = self.steps.veths.clone();

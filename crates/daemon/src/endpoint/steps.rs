@@ -82,6 +82,7 @@ pub(super) struct Steps {
     pub(super) gate: Gate,
     /// What the name table was last told about IPv6.
     pub(super) published_ipv6: Arc<Mutex<Option<SetIpv6Addresses>>>,
+    /// Limits how many interfaces are changed at once.
     permits: Arc<Semaphore>,
 }
 
@@ -175,8 +176,10 @@ impl Steps {
         })
     }
 
-    /// Returns which free address is allocated unless a request says otherwise. Rules know a container by its address, and other
-    /// hosts learn of its end with a delay, so with network policy the address that has been free for longest is chosen.
+    /// Returns which free address is allocated unless a request says otherwise. Policy rules
+    /// identify a container by its address, and other hosts learn of the container's end with a
+    /// delay. A quickly reused address would inherit the old container's permissions, so with
+    /// network policy the address that has been free for longest is chosen.
     pub(super) fn default_order(&self) -> Order {
         if self.gate.for_containers().is_some() {
             Order::LongestFree { except: None }

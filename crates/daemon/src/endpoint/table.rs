@@ -122,6 +122,7 @@ impl Table {
         self.synced(reading).map(drop)
     }
 
+    /// Like [`Self::sync`], but returns the monitor still locked.
     fn synced(&self, reading: Reading) -> Result<MutexGuard<'_, PortMonitor>, HostError> {
         let mut monitor = locked(&self.0.monitor);
         for event in monitor.poll(reading)? {

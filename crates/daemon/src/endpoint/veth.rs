@@ -19,7 +19,7 @@ use super::routing::Routing;
 use super::sandbox::OpenSandbox;
 use crate::host::HostError;
 
-/// How often `lives_on` polls for the old processes of a restarted container to exit.
+/// How often `is_namespace_in_use` polls for the old processes of a restarted container to exit.
 const EXIT_POLLS: u32 = 20;
 const EXIT_POLL_PERIOD: Duration = Duration::from_millis(50);
 
@@ -144,7 +144,7 @@ impl Veths {
 
     /// Deletes the interface of an endpoint, wherever it is, and returns the addresses that it had.
     pub(super) fn delete(&self, id: &EndpointId) -> Result<Vec<Cidr>, HostError> {
-        // This comes first, so that the reconciler does not create the interface again.
+        // Release first, so that the reconciler does not create the interface again.
         self.release(id, None);
         let Some(port) = port_of(id)? else {
             return Ok(Vec::new());
@@ -236,7 +236,7 @@ impl Veths {
 
     /// Returns whether a namespace in which the owner is attached is still in use. A namespace without processes counts
     /// as gone, although the kernel may take seconds to remove its interfaces.
-    pub(super) fn lives_on(&self, id: &EndpointId) -> Result<bool, HostError> {
+    pub(super) fn is_namespace_in_use(&self, id: &EndpointId) -> Result<bool, HostError> {
         let ident = id.to_string();
         let is_owners = |label: &IfaliasTag| label.ident() == ident;
         for _ in 0..EXIT_POLLS {
@@ -280,7 +280,8 @@ fn port_ids(inode: u64, pid: Option<u32>, interface: &str) -> (String, String) {
     )
 }
 
-/// Like [`port_ids`], for an endpoint that a runtime added. A hexadecimal container id names it, as in Weave Net.
+/// Like [`port_ids`], for an endpoint that a runtime added. If the container id is hexadecimal, its
+/// first seven digits name the port, as in Weave Net.
 fn managed_port_ids(inode: u64, id: &ManagedId) -> (String, String) {
     let mut hasher = DefaultHasher::new();
     (inode, id).hash(&mut hasher);

@@ -93,7 +93,7 @@ impl Workers {
     }
 
     /// Reports that an owner has ended, which cancels its pending requests.
-    pub(super) fn tell_death(&self, id: &EndpointId) {
+    pub(super) fn notify_owner_ended(&self, id: &EndpointId) {
         if let Some(worker) = self.lock().get(id) {
             // A worker exits early only if the daemon stops.
             let _ = worker.messages.send(Message::Death);
@@ -132,9 +132,11 @@ struct Worker {
 struct PendingRequest {
     operation: Arc<Operation>,
     reply: oneshot::Sender<Answer>,
+    /// Whether the caller has stopped waiting.
     has_hung_up: bool,
     /// When the request was queued.
     since: Instant,
+    /// Whether a step of the operation has begun.
     is_under_way: bool,
     interface: Option<Interface>,
     warnings: Vec<String>,

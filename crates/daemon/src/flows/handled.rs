@@ -9,17 +9,20 @@ use policy::containers::Outcome;
 
 use crate::base::clock;
 
-/// The most different items of all clients, and of one.
+/// The most distinct items of all clients together.
 const ITEMS_MAX: usize = 16_384;
+/// The most distinct items of one client.
 const CLIENT_ITEMS_MAX: usize = 1024;
 
-/// A tuple, the name if it is that of lookups, and the verdict.
+/// What is counted: a tuple, the queried name if the item counts DNS queries, and the verdict.
 type Item = (Tuple, Option<String>, Verdict);
 
+/// The counts since the last reading.
 #[derive(Default)]
 pub(super) struct Handled {
     items: BTreeMap<Item, Increment>,
     items_by_client: BTreeMap<IpAddr, usize>,
+    /// Whether something went uncounted because a limit was reached.
     has_overflowed: bool,
 }
 

@@ -17,20 +17,21 @@ use serde::{Deserialize, Serialize};
 use crate::base::clock;
 use crate::base::sync::locked;
 
-/// The version of the file for a successor. One of another version counts as absent.
+/// The format version of the handover file. A file of another version is ignored.
 const VERSION: u32 = 1;
 const FILE_BYTES_MAX: usize = 256 << 20;
 
-/// What a successor continues with.
+/// The state that is passed to the next daemon at a handover.
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct State {
     ledger: Ledger,
-    /// In the order of [`Counter::ALL`].
+    /// The last reading of each counter, in the order of [`Counter::ALL`].
     increments: [Increments; 4],
     /// The script that the kernel has, and the id of the table that it created.
     loaded: Option<(String, Option<u64>)>,
 }
 
+/// The content of the handover file.
 #[derive(Serialize, Deserialize)]
 struct File<S, D> {
     version: u32,
@@ -40,6 +41,7 @@ struct File<S, D> {
 }
 
 pub(super) struct Reader {
+    /// The `nft` script that creates the table of flows.
     script: String,
     state: State,
 }
@@ -125,12 +127,14 @@ impl Reader {
             self.state.ledger.mark_gap(clock::since_boot());
         }
         if !was_loaded {
-            // What policy has counted under an earlier daemon may be about other containers.
+            // The policy table's counts from an earlier daemon may be about containers that no longer have those
+            // addresses, so the first reading is discarded.
             self.take_change().map_err(unreadable)?;
         }
         Ok(())
     }
 
+    /// Reads all four counters, and returns their increase since the last reading.
     fn take_change(&mut self) -> io::Result<Change> {
         let mut change = Change::default();
         for (counter, increments) in Counter::ALL.into_iter().zip(&mut self.state.increments) {

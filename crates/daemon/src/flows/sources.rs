@@ -26,7 +26,7 @@ pub(crate) struct Sources {
 }
 
 impl Sources {
-    /// Returns the holders of an endpoint's addresses.
+    /// Returns one [`Holder`] for each IPv4 address of an endpoint.
     fn holders_of(&self, entry: &Entry) -> Vec<Holder> {
         let mut end = End {
             kind: Kind::Container,
@@ -55,7 +55,7 @@ impl Sources {
                 address: cidr.address(),
                 mac: entry.mac().map(|mac| mac.0),
                 end: end.clone(),
-                is_bare: entry.id.runtime().is_none(),
+                has_no_runtime: entry.id.runtime().is_none(),
             });
         holders.collect()
     }
@@ -67,7 +67,7 @@ impl Flows {
         let Some(sources) = self.sources.get() else {
             return;
         };
-        // An older listing must not follow a newer one.
+        // The lock keeps two concurrent calls from overwriting a newer list of endpoints with an older one.
         let _listing = locked(&self.listing);
         if let Some(entries) = sources.endpoints.entries() {
             let containers = entries
@@ -77,7 +77,7 @@ impl Flows {
                 .flat_map(|entry| sources.holders_of(entry))
                 .collect();
             if locked(&self.directory).set_holders(holders, clock::since_boot()) {
-                self.has_ended.notify_one();
+                self.address_released.notify_one();
             }
         }
     }
@@ -88,7 +88,8 @@ impl Flows {
         runtimes.find_map(|runtime| runtime.cluster_nodes())
     }
 
-    /// Keeps the holders current, so that a container which lives for a moment has its name too.
+    /// Updates the directory after every change of the endpoints, so that even a short-lived container is named in
+    /// flows.
     pub(super) async fn follow_endpoints(self: Arc<Self>, mut changes: Changes) {
         loop {
             // Missed changes do no harm, because the whole table is read again.
@@ -99,7 +100,8 @@ impl Flows {
         }
     }
 
-    /// Takes the `known` names, and returns a reader that passes each change to it and to the `next` reader.
+    /// Subscribes to the names in Weft's DNS, starting with the `known` ones. The returned reader passes each change
+    /// to the directory and then to the `next` reader.
     pub(crate) fn follow_names(
         self: &Arc<Self>,
         known: &[ZoneChange],

@@ -38,7 +38,7 @@ struct ForwardingState {
 /// What the checks remember between two rounds.
 #[derive(Debug, Default)]
 pub(super) struct Checks {
-    /// The exposed addresses whose subnet another route captured in the last round.
+    /// The exposed addresses whose subnet was not routed to the bridge in the last round.
     captured: BTreeSet<Cidr>,
     /// The state in which the containers were last found not to use this host as a gateway.
     no_gateway_at: Option<ForwardingState>,
@@ -53,7 +53,8 @@ impl Checks {
         conditions
     }
 
-    /// Reports the exposed subnets that were captured in this round and the last, which rules out a change in progress.
+    /// Reports the exposed subnets that are not routed to the bridge. A subnet must fail in two
+    /// consecutive rounds, which rules out a change in progress.
     fn routes(&mut self, bridge: &str, addresses: &Addresses) -> Result<Vec<Condition>, LinkError> {
         let earlier = std::mem::take(&mut self.captured);
         let mut conditions = Vec::new();

@@ -24,9 +24,11 @@ const PEER_RETENTION: Duration = Duration::from_secs(3600);
 /// The host's bridges, and those of them that the previous update saw too.
 pub(crate) type HostBridges = [BTreeSet<String>; 2];
 
-/// A container runtime that has bridges of its own. The firewall keeps their containers from the daemon's ports.
+/// A container runtime that has bridges of its own. The firewall blocks the containers on those
+/// bridges from reaching the daemon's ports.
 pub(crate) trait BridgeSource: Send {
-    /// Returns the names of its bridges, or the last known ones if it cannot be asked. They change only with `of_host`.
+    /// Returns the names of the runtime's bridges, or the last known names if the runtime cannot be
+    /// asked. The result changes only when `of_host` does.
     fn bridges(
         &mut self,
         of_host: HostBridges,

@@ -11,7 +11,8 @@ use super::{Host, HostError};
 
 /// The store key of the last prefix, by which the next daemon recognises the addresses that it must remove.
 const LAST_PREFIX: &str = "ipv6_prefix";
-/// The bridge's link-local address is this, which ends in "weft", followed by an exposed IPv4 address.
+/// The prefix of the bridge's link-local address. It ends in "weft" in ASCII, and an exposed IPv4
+/// address fills the last 32 bits.
 const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0x7765, 0x6674, 0, 0);
 
 impl Host {
@@ -97,7 +98,8 @@ impl Host {
         self.desired.exposed = with_derived(&self.exposed, self.kernel.ipv6_prefix);
     }
 
-    /// Follows a change of the exposed addresses at once. The next reconcile pass retries and reports any failure.
+    /// Updates the bridge's derived IPv6 addresses right after a change of the exposed addresses.
+    /// The next reconcile pass retries and reports any failure.
     pub(super) fn add_derived_addresses(&mut self) {
         let before = std::mem::take(&mut self.desired.exposed);
         self.derive_addresses();
@@ -124,8 +126,9 @@ impl Host {
     }
 }
 
-/// Adds the derived addresses, and a link-local one. Without that, the host cannot resolve the neighbours to which it
-/// forwards packets.
+/// Returns the exposed addresses with their derived IPv6 addresses and a link-local address.
+/// Without a link-local address, the host cannot do neighbour discovery for the packets that it
+/// forwards.
 fn with_derived(
     exposed: &BTreeMap<Cidr, bool>,
     prefix: Option<Ipv6Prefix>,

@@ -48,7 +48,8 @@ fn reconcile_loop(
             due = host.call_and_wait(move |host| Ok(host.handle_notifications(summary)))?;
             // Debounce: handle the notifications that follow immediately in the same pass.
             while let Some(left) = due.checked_duration_since(clock::now()) {
-                // Hairpin mode causes a broadcast storm, so its report does not wait for the pass.
+                // Hairpin mode on the data plane's port causes a broadcast storm, so it is checked
+                // now instead of in the next pass.
                 plane.check_hairpin();
                 std::thread::sleep(left.min(BATCH_DELAY));
             }

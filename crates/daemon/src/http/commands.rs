@@ -1,7 +1,8 @@
 //! Lets the requests that change something finish before a handover, and holds new ones back.
 //!
-//! The client repeats a request that a handover interrupts. That is safe for one that has not begun or only waits for an
-//! address, but a second `detach` would fail. Docker Engine cannot repeat a call to a driver at all: it sends an empty body.
+//! The client repeats a request that a handover interrupts. That is safe for a request that has not
+//! begun or only waits for an address, but a second `detach` would fail. Docker Engine cannot
+//! repeat a call to a driver at all: it sends an empty body.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,8 +42,9 @@ impl Commands {
         paused
     }
 
-    /// Accepts a connection, except during a pause, which leaves it in the backlog for the next daemon. It counts as a running
-    /// request until the guard is dropped.
+    /// Accepts a connection. During a pause nothing is accepted, so that connections stay in the
+    /// listen backlog for the next daemon. The connection counts as a running request until the
+    /// guard is dropped.
     pub(super) async fn accept<L: Listener>(
         &self,
         listener: &mut L,

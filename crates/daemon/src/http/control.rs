@@ -111,6 +111,7 @@ async fn charge_to_budget(answer: Response) -> Response {
     }
 }
 
+/// Returns whether an unprivileged client may make this request.
 fn is_open(request: &Request) -> bool {
     let path = request.uri().path();
     if request.method() == Method::GET && (path == "/" || path.split('/').nth(1) == Some("ui")) {

@@ -27,7 +27,8 @@ const NETWORK_ID: &str = "776561766500000000000000000000000000000000000000000000
 
 struct Socket {
     directory: Arc<Directory>,
-    /// The last list that was served. Clients list first and subscribe to events afterwards, so those start from this.
+    /// The last list that was served. Clients list first and subscribe to events afterwards, so the
+    /// event stream starts from this list.
     last_served: Mutex<Option<Listed>>,
 }
 

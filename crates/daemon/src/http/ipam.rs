@@ -243,7 +243,9 @@ async fn claim(
         };
 
         let claimed = app.endpoints.ask(request).await;
-        // The caller uses the address although its owner may be unknown, so a conflict must show in the status.
+        // With `noErrorOnUnknown`, the caller uses the address even if the peer that owns its range
+        // is not known yet. Register the address as in use, so that a later conflict shows in the
+        // status.
         if let (Ok(()), Some(kept)) = (&claimed, kept) {
             // This is refused only if the address already has an owner on this host.
             let _ = app.endpoints.ask(kept).await;
@@ -317,7 +319,7 @@ impl From<Holding> for Owner {
 }
 
 async fn list(State(app): Shared) -> Response {
-    // Any client may ask, and each request gets its own copy of all addresses.
+    // Limits concurrent requests, because any client may make one and each copies all addresses.
     static LISTS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
     let _permit = LISTS.acquire().await;
     let list = async {

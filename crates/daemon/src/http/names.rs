@@ -178,11 +178,11 @@ async fn add(
 }
 
 async fn delete_all(State(app): Shared, uri: Uri) -> Response {
-    delete_some(&app, &uri, None, None).await
+    delete_matching(&app, &uri, None, None).await
 }
 
 async fn delete_container(State(app): Shared, Path(container): Path<String>, uri: Uri) -> Response {
-    delete_some(&app, &uri, Some(container), None).await
+    delete_matching(&app, &uri, Some(container), None).await
 }
 
 async fn delete_address(
@@ -190,10 +190,12 @@ async fn delete_address(
     Path((container, ip)): Path<(String, String)>,
     uri: Uri,
 ) -> Response {
-    delete_some(&app, &uri, Some(container), Some(ip)).await
+    delete_matching(&app, &uri, Some(container), Some(ip)).await
 }
 
-async fn delete_some(
+/// Removes the names that match the container, the address and the `fqdn` parameter, where each is
+/// given.
+async fn delete_matching(
     app: &Api,
     uri: &Uri,
     container: Option<String>,
@@ -246,6 +248,8 @@ struct Owner {
     hostname: Option<String>,
 }
 
+/// Resolves the target of a request to the owner of its names. Without a target, the names are
+/// external.
 async fn holder(app: &Api, request: &NameRequest) -> Result<Owner, Refusal> {
     let Some(target) = &request.target else {
         return Ok(Owner {
@@ -284,6 +288,7 @@ async fn holder(app: &Api, request: &NameRequest) -> Result<Owner, Refusal> {
     })
 }
 
+/// Returns the addresses that a request names, or else all addresses of the owner.
 fn addresses(request: &NameRequest, holder: &Owner) -> Result<Vec<Ipv4Addr>, Refusal> {
     if request.addresses.is_empty() {
         return Ok([&holder.addresses[..], &holder.docker_addresses].concat());

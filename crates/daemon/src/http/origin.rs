@@ -11,7 +11,7 @@ use axum::response::{IntoResponse, Response};
 /// Metrics may be scraped by any host name. They reveal nothing that a page could use.
 const METRICS: &str = "/metrics";
 
-/// The check that a request is spared.
+/// Which cross-origin check is skipped for a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Exemption {
     None,
@@ -30,7 +30,8 @@ impl Exemption {
                 .get(name)
                 .is_some_and(|actual| actual == value)
         };
-        // The site that starts a top-level navigation cannot read the response. A frame has another destination.
+        // The site that starts a top-level navigation cannot read the response. A navigation in a
+        // frame has another `Sec-Fetch-Dest`, and is not exempt.
         let is_navigation = request.method() == Method::GET
             && is("sec-fetch-mode", "navigate")
             && is("sec-fetch-dest", "document");
@@ -63,6 +64,7 @@ async fn check(loopback: bool, request: Request, next: Next) -> Response {
     }
 }
 
+/// Returns the status and reason with which a request is refused, or `None` if it is allowed.
 fn objection(
     headers: &HeaderMap,
     loopback: bool,
@@ -89,6 +91,8 @@ fn objection(
 
 const SEC_FETCH_SITE: header::HeaderName = header::HeaderName::from_static("sec-fetch-site");
 
+/// Returns whether a `Host` header is acceptable: `localhost` or an IP address. A `loopback`
+/// listener accepts only loopback addresses.
 fn is_served(host: &str, loopback: bool) -> bool {
     let is_port = |port: &str| port.bytes().all(|byte| byte.is_ascii_digit());
     let name = match host.rsplit_once(':') {

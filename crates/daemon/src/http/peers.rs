@@ -41,7 +41,7 @@ async fn connect(State(app): Shared, uri: Uri, body: Bytes) -> Response {
     }
 
     let (mut peers, mut errors) = resolve::resolve_all(&texts).await;
-    for transient in errors.extract_if(.., |error| error.is_passing()) {
+    for transient in errors.extract_if(.., |error| error.is_transient()) {
         tracing::warn!(error = %transient, "cannot resolve peer, will retry");
         peers.extend(transient.later());
     }

@@ -18,8 +18,8 @@ const TIME_MAX: Duration = Duration::from_secs(4);
 /// The polling interval.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Rotates the keys and returns the result for each encrypted connection. One that closes meanwhile has discarded its
-/// keys, and is left out.
+/// Rotates the keys and returns the result for each encrypted connection. A connection that closes
+/// meanwhile has discarded its keys, and is left out.
 pub(super) async fn rotate(driver: &Handle, plane: &Plane) -> Result<Rotation, Stopped> {
     let deadline = clock::now() + TIME_MAX;
     driver.ask(RotateKeys).await?;

@@ -14,6 +14,7 @@ use report::health::Kind;
 
 use crate::base::store::Store;
 
+/// The routes that are refused while the state cannot be written.
 const ROUTES: [(Method, &str); 8] = [
     (Method::POST, "/connect"),
     (Method::POST, "/forget"),
@@ -24,7 +25,9 @@ const ROUTES: [(Method, &str); 8] = [
     (Method::DELETE, "/peer"),
     (Method::DELETE, "/peer/{name}"),
 ];
-/// This is always carried out, since it closes access to the host. The caller must know if a restart would open it again.
+/// The route of `weft hide`. It is carried out even if the state cannot be written, because it
+/// closes access to the host. The caller then gets an error, because a restart would expose the
+/// host again.
 const HIDE: &str = "/v1/hide";
 
 /// Middleware for the control API.

@@ -22,7 +22,8 @@ use crate::cluster::driver::Stopped;
 use crate::status::collector::permit;
 use crate::status::report::report;
 
-/// The templates that may wait or be rendered; more are refused. Each costs its text and its connection.
+/// Limits how many templates may wait or be rendered; more are refused. Each occupies memory for
+/// its text, and a connection.
 static TEMPLATES: Semaphore = Semaphore::const_new(64);
 /// Templates are rendered one at a time and apart from other outputs, so that a slow one does not delay `status`.
 static RENDERER: LazyLock<Arc<Semaphore>> = LazyLock::new(|| Arc::new(Semaphore::new(1)));

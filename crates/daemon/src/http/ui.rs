@@ -28,6 +28,7 @@ const PAGE: &str = "/ui";
 /// The paths that a link from another site may open. Their responses hold nothing about the network.
 pub(super) const ENTRANCES: [&str; 3] = ["/", PAGE, "/ui/"];
 
+/// The files of the page: URL path, content type and contents.
 const FILES: [(&str, &str, &str); 5] = [
     (
         PAGE,
@@ -55,7 +56,8 @@ const FILES: [(&str, &str, &str); 5] = [
 pub(super) fn routes() -> Router<Arc<Api>> {
     let routes = Router::new()
         .route("/ui/status", get(overview))
-        // Not permanent: a browser would remember it for whatever program has this port next.
+        // A temporary redirect, because a browser would cache a permanent one and apply it to
+        // whatever program uses this port next.
         .route("/", get(Redirect::temporary(PAGE)))
         .route("/ui/", get(Redirect::permanent(PAGE)));
     FILES

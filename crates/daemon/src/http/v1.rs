@@ -18,7 +18,7 @@ use super::error::{Answer, Body, Refusal};
 use super::state::{Api, Shared};
 use crate::base::{clock, task};
 use crate::diagnostics::explain::{self, ExplainError};
-use crate::diagnostics::ping::Means;
+use crate::diagnostics::ping::ProbeServices;
 use crate::status::conditions::why_addresses_wait;
 
 /// Returns the routes, relative to `/v1`.
@@ -123,12 +123,12 @@ async fn verify_encryption(State(app): Shared) -> Answer<Verification> {
 
 async fn ping(State(app): Shared, body: Body<PingRequest>) -> Answer<Ping> {
     let Json(request) = body?;
-    Ok(Json(means(&app).ping(&request.target).await?))
+    Ok(Json(services(&app).ping(&request.target).await?))
 }
 
 async fn explain(State(app): Shared, body: Body<Request>) -> Answer<Explanation> {
     let Json(request) = body?;
-    match explain::explain(&app.peers, &means(&app), &request).await {
+    match explain::explain(&app.peers, &services(&app), &request).await {
         Ok(explanation) => Ok(Json(explanation)),
         Err(ExplainError::Stopped(error)) => Err(Refusal::stopping(&error)),
         Err(
@@ -147,8 +147,8 @@ async fn probe_ports(State(app): Shared, body: Body<PortsRequest>) -> Answer<Por
     Ok(Json(Ports { arrived }))
 }
 
-fn means(app: &Api) -> Means<'_> {
-    Means {
+fn services(app: &Api) -> ProbeServices<'_> {
+    ProbeServices {
         driver: &app.driver,
         plane: &app.plane,
         bridge: &app.bridge,

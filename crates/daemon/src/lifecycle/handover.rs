@@ -53,8 +53,10 @@ const DONE: &str = "done";
 const REQUEST_BYTES_MAX: u64 = 4096;
 /// The timeout for reading a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a successor may prepare, and how long this daemon stays frozen for it. Neighbours notice after 2.5 s.
+/// How long a successor may take to prepare.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long this daemon stays frozen while the successor resumes. Neighbours notice the silence
+/// after 2.5 s.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
 /// The number of attempts to freeze the node while no keys are being renewed, and the interval between them.
 const FREEZE_ATTEMPTS: u32 = 40;
@@ -219,6 +221,8 @@ impl<'d> HandoverState<'d> {
         std::process::exit(successor.send(&last).is_err().into())
     }
 
+    /// Freezes the driver. It first waits for a moment at which no connection would be lost; the
+    /// last attempt freezes regardless.
     async fn freeze(&self) -> anyhow::Result<Frozen> {
         for attempt in 1..=FREEZE_ATTEMPTS {
             if let Some(frozen) = self.driver.freeze(attempt == FREEZE_ATTEMPTS).await {
@@ -231,6 +235,7 @@ impl<'d> HandoverState<'d> {
 }
 
 impl Client {
+    /// Reads the request, and returns the path of the program to hand over to.
     async fn program(&self) -> anyhow::Result<PathBuf> {
         let stream = self.0.try_clone()?;
         let line = task::run_blocking(move || {

@@ -14,10 +14,12 @@ use crate::dns::Dns;
 use crate::endpoint::{Endpoints, Request, Wanted};
 use crate::http::Api;
 
-/// The record that says whether the bridge's settings are Weft's. Those of an operator are left alone.
+/// The store key that says whether Weft made the bridge's settings in systemd-resolved. Settings
+/// that an operator made are left alone.
 const RECORD: &str = "host_resolver";
-/// The interval between two checks, and the first one after a failure, which doubles.
+/// The interval between two checks.
 const PERIOD: Duration = Duration::from_secs(30);
+/// The first retry delay after a failure. It doubles up to `PERIOD`.
 const RETRY_MIN: Duration = Duration::from_millis(250);
 /// A failure is reported once the retries are this far apart. At boot, systemd-resolved may start after the daemon.
 const REPORT_FROM: Duration = Duration::from_secs(4);
@@ -42,6 +44,7 @@ pub(super) fn start(api: &Api, config: &Config, tasks: &Tasks) -> Task {
     })
 }
 
+/// Records whether `--dns-on-host` is set, and removes Weft's settings if it no longer is.
 fn record_or_revert(store: &Store, bridge: &str, is_wanted: bool) {
     let was_wanted = store.get(RECORD).ok().flatten() == Some(true);
     if was_wanted == is_wanted {
@@ -57,7 +60,7 @@ async fn maintain(dns: &Dns, endpoints: &Endpoints, bridge: &str) {
     let mut was_exposed = false;
     let mut retry = RETRY_MIN;
     loop {
-        // Only once, so that `weft hide` is not undone behind the operator's back.
+        // The host is exposed only once, so that a later `weft hide` is not undone.
         let exposed = if was_exposed {
             Ok(())
         } else {

@@ -1,7 +1,9 @@
 //! How a daemon in a Kubernetes DaemonSet starts and ends (docs/internals/kubernetes.md).
 //!
-//! In a rolling update the daemon ends as if it were killed, so the kernel keeps forwarding and the peers keep their routes.
-//! With `maxSurge` the new pod starts beside the old one, and asks its daemon to give way. That process then stands by.
+//! In a rolling update the daemon ends as if it were killed, so the kernel keeps forwarding and the
+//! peers keep their routes. With `maxSurge` the new pod starts while the old pod still runs, and
+//! asks the old daemon to give way (to stop). The old pod's process then stands by, and starts its
+//! daemon again if the new daemon ends.
 
 mod admission;
 mod removal;
@@ -38,7 +40,8 @@ pub const REMOVAL_VARIABLE: &str = "WEFT_KUBE_ANNOTATED";
 const STANDBY_FILE: &str = "weft.standby";
 /// How long no daemon must have run before a process that stands by starts one.
 const STANDBY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The same for a pod that has given the node back. It is longer, so that the previous pod starts its daemon first.
+/// Like `STANDBY_TIMEOUT`, for a new pod that has failed and given the node back. It is longer, so
+/// that the previous pod starts its daemon first.
 const FAILED_STANDBY_TIMEOUT: Duration = Duration::from_secs(10);
 const STANDBY_POLL_PERIOD: Duration = Duration::from_millis(250);
 /// The interval between requests to give way.
@@ -105,7 +108,8 @@ async fn hold_encryption_change(config: &mut Config) -> anyhow::Result<()> {
             options.update.may_fall_back = false;
             break;
         }
-        // Without the passphrase, this pod cannot go on as the last one did.
+        // Encryption is being turned off. This pod has no passphrase, so it cannot keep encrypting
+        // as the previous pod did, and has to wait.
         PodState::wait(WHY.to_owned());
         sleep(PODS_POLL_PERIOD).await;
     }
@@ -177,11 +181,13 @@ async fn try_lock(state_dir: &Path) -> anyhow::Result<Option<Lock>> {
     }
 }
 
+/// Waits until no daemon has run on this node for a while, and returns the lock of the state.
 async fn stand_by(host: &HostOptions) -> anyhow::Result<Lock> {
     tracing::info!("another pod runs this node's daemon; standing by in case it ends");
     let (timeout, _announced) = if PodState::read() == PodState::Standby {
         let file = File::create(host.run_dir.join(STANDBY_FILE));
-        // Without the lock, only a new pod whose daemon has restarted does not know of this one.
+        // The lock tells new pods that this pod stands by. Failing to get it does little harm: only
+        // a new pod whose daemon has restarted would then not know of this pod.
         (
             STANDBY_TIMEOUT,
             file.ok().filter(|file| file.lock_shared().is_ok()),
@@ -201,7 +207,9 @@ async fn stand_by(host: &HostOptions) -> anyhow::Result<Lock> {
     }
 }
 
-/// Returns the lock, and whether a daemon gave way for it or stands by.
+/// Takes the node over from the daemon of another pod, or waits for that daemon to end if the
+/// settings forbid a takeover. Returns the lock of the state, and whether another pod's daemon gave
+/// way or stands by.
 async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(Lock, bool)> {
     if let Some(why) = settings.refuse_takeover()
         && (has_standby(&host.run_dir) || has_daemon(host).await)
@@ -219,7 +227,8 @@ async fn take_place(host: &HostOptions, settings: &Settings) -> anyhow::Result<(
     ask_to_give_way(&host.state_dir, &host.run_dir).await
 }
 
-/// Ends the daemon of another pod. Returns the lock, and whether a daemon gave way for it or stands by.
+/// Ends the daemon of another pod. Returns the lock of the state, and whether another pod's daemon
+/// gave way or stands by.
 async fn ask_to_give_way(state_dir: &Path, run_dir: &Path) -> anyhow::Result<(Lock, bool)> {
     let mut was_asked = false;
     let mut attempts = 0_u64;

@@ -123,7 +123,7 @@ pub(crate) fn take(config: &Config, store: Store) -> anyhow::Result<(OwnName, St
 
     let stored_name = sources.stored.map(|remembered| peer(remembered.name));
     let has_saved_state =
-        stored_name != Some(own.name) && Store::beside(&host.state_dir, own.name).exists();
+        stored_name != Some(own.name) && Store::archive_path(&host.state_dir, own.name).exists();
     if !is_copy && !has_saved_state {
         return Ok((own, store));
     }

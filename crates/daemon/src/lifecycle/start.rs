@@ -38,11 +38,11 @@ pub fn run(config: Config) -> anyhow::Result<()> {
     tracing::info!("weave  {}", env!("CARGO_PKG_VERSION"));
     inherited::take_from_systemd();
     raise_open_file_limit();
-    run_to_its_end(serve(config))
+    run_on_runtime(serve(config))
 }
 
 /// Runs `daemon` on a Tokio runtime. However it ends, the counts of rate-limited log messages are written.
-fn run_to_its_end(daemon: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
+fn run_on_runtime(daemon: impl Future<Output = anyhow::Result<()>>) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()

@@ -118,7 +118,7 @@ pub fn import(
     batch.put(FOREIGN_DIRECTORIES, &directories);
     batch.apply(rows);
     router_state.write(&mut batch);
-    // The mark of an earlier state would make the daemon discard the names.
+    // A marker left by an earlier `weft stop` would make the daemon discard the imported names.
     forget_user_stop(state_dir)?;
     Ok(store.commit(&batch)?)
 }
@@ -143,7 +143,7 @@ pub fn changed(state_dir: &Path, database: Option<&Database>) -> anyhow::Result<
     Ok(read_state(state_dir, &compare)?.unwrap_or_default())
 }
 
-/// Reads the state. That of a running daemon is read from a copy, and may be outdated at once.
+/// Reads the state. The state of a running daemon is read from a copy, and may be outdated at once.
 fn read_state<T>(
     state_dir: &Path,
     read: &dyn Fn(&Store) -> anyhow::Result<Option<T>>,
@@ -188,6 +188,8 @@ pub fn retire(state_dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Converts the ring and addresses of Weave Net's database to IPAM rows, and returns them with the
+/// allocation range. `None` if there is no ring.
 fn rows(database: &Database) -> anyhow::Result<Option<(Subnet, Vec<RowWrite>)>> {
     let Some((name, ring)) = database
         .ring

@@ -44,15 +44,18 @@ const POLL_PERIOD: Duration = Duration::from_millis(25);
 
 /// The enforcement of containers' rules on this host.
 pub(crate) struct ContainerPolicy {
-    /// Whether `--policy` is given. If not, it only keeps the containers cut off that an earlier daemon has isolated.
+    /// Whether `--policy` is given. Without it, this daemon only keeps blocking the containers that an earlier daemon
+    /// has isolated.
     pub(super) is_on: bool,
     settings: Settings,
     /// The domain of Weft's DNS, as rules are parsed with it.
     domain: Option<String>,
     service: Service<ContainerRules>,
+    /// Applies egress rules to DNS queries.
     screen: Arc<DnsScreen>,
+    /// The counts of blocked connections.
     blocked: Mutex<Counters>,
-    /// Set when it starts.
+    /// Used to query other hosts. Set by [`start`](Self::start).
     driver: std::sync::OnceLock<Handle>,
 }
 
@@ -62,7 +65,7 @@ impl ContainerPolicy {
     pub(crate) fn new(config: &Config, store: &Arc<Store>) -> anyhow::Result<Option<Arc<Self>>> {
         let is_on = config.host.enforces_policy;
         let records = Records::new(Arc::clone(store));
-        if config.kubernetes.is_some() || !is_on && !records.was_on() {
+        if config.kubernetes.is_some() || !is_on && !records.was_policy_on() {
             return Ok(None);
         }
 
@@ -93,17 +96,18 @@ impl ContainerPolicy {
         })))
     }
 
-    /// Returns its hook for the DNS server.
+    /// Returns the filter that the DNS server applies to the queries of containers.
     pub(crate) fn for_dns(&self) -> Arc<dyn Screen> {
         Arc::<DnsScreen>::clone(&self.screen)
     }
 
-    /// Returns its hook for the endpoint service, unless it is off.
+    /// Returns the hook by which the endpoint service admits new interfaces, or `None` without `--policy`.
     pub(crate) fn for_admission(self: &Arc<Self>) -> Option<Arc<dyn Admission>> {
         self.is_on.then(|| Arc::clone(self) as _)
     }
 
-    /// Takes the `known` names, and returns a reader that passes each change to it and to the `next` reader.
+    /// Subscribes to the names in Weft's DNS, starting with the `known` ones. The returned reader passes each change
+    /// to the enforcer and then to the `next` reader.
     pub(crate) fn follow_names(
         self: &Arc<Self>,
         known: &[ZoneChange],

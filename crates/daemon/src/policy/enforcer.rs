@@ -1,5 +1,5 @@
-//! Loads a source's rules, restores them when another program changes them, and deletes the connections that they forbid.
-//! Every call blocks.
+//! Loads the rules of a [`RuleSource`] into nftables, restores them when another program changes them, and deletes
+//! the conntrack entries of forbidden connections. Every call blocks.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,11 +25,11 @@ pub(super) type IsForbidden<'a> = Box<dyn Fn(Connection) -> bool + 'a>;
 
 /// Where the rules come from.
 pub(super) trait RuleSource: Send + 'static {
-    /// Collects the changes that arrive between two turns.
+    /// Collects the changes that arrive while the enforcer is idle or busy with earlier changes.
     type Inbox: Default + Send;
-    /// The content of an inbox.
+    /// A batch of changes, taken from the inbox.
     type Mail: Send + 'static;
-    /// What other tasks may read at any time.
+    /// A snapshot of the source's state, which other tasks read without waiting for the enforcer.
     type View: Send + Sync + 'static;
 
     /// The interval between checks for changes that cause no notification.
@@ -49,14 +49,15 @@ pub(super) trait RuleSource: Send + 'static {
         tables.load(ruleset)
     }
 
-    /// Returns `None` while it does not know the rules.
+    /// Returns a predicate for the connections that the rules forbid, or `None` while the rules are not known.
     fn forbidden_connections(&self) -> Option<IsForbidden<'_>>;
 
     /// Returns the addresses of the endpoints that have rules.
     fn isolated_addresses(&self) -> BTreeSet<Ipv4Addr>;
 
-    /// Removes and returns the addresses that have lost the identity by which the rules knew them.
-    fn take_vacated(&mut self) -> BTreeSet<Ipv4Addr>;
+    /// Removes and returns the addresses that no longer belong to the pod or DNS name by which the rules matched
+    /// them.
+    fn take_lost_addresses(&mut self) -> BTreeSet<Ipv4Addr>;
 
     fn ipv6_prefix(&self) -> Option<Ipv6Prefix>;
 }
@@ -65,22 +66,26 @@ pub(super) trait RuleSource: Send + 'static {
 #[derive(Debug, Clone, Default)]
 pub(super) struct Status {
     pub(super) rules: usize,
+    /// The number of elements in all nftables sets and maps.
     pub(super) elements: usize,
     /// Why the kernel does not have the rules.
     pub(super) error: Option<String>,
+    /// How many loads have failed.
     pub(super) error_count: u64,
     pub(super) lacks_bridge_netfilter: bool,
 }
 
+/// Keeps the rules of one [`RuleSource`] in the kernel.
 pub(super) struct Enforcer<S> {
     pub(super) source: S,
     pub(super) status: Status,
     /// Absent until the daemon serves, and again after `close`.
     pub(super) tables: Option<PolicyTables>,
-    /// Whether this daemon or the previous one has loaded the tables, which shows that this host can.
+    /// Whether this daemon or the previous one has loaded the tables, which proves that the host supports them.
     pub(super) has_had_tables: bool,
     /// Whether connections may have begun while the rules were missing.
     must_recheck: bool,
+    /// The earliest time at which a failed load is retried.
     retry_at: Instant,
 }
 
@@ -146,7 +151,7 @@ impl<S: RuleSource> Enforcer<S> {
         if self.must_recheck && is_settled && self.status.error.is_none() {
             self.delete_forbidden_connections();
         }
-        self.delete_connections_of_vacated();
+        self.delete_connections_of_lost_addresses();
         is_settled
     }
 
@@ -163,7 +168,8 @@ impl<S: RuleSource> Enforcer<S> {
             .map(|error| format!("cannot load the rules of network policy: {error}"));
     }
 
-    /// Deletes the connection entries that the rules would not allow now, so that their next packet meets the rules.
+    /// Deletes the conntrack entries of connections that the rules forbid, so that their next packet is filtered as a
+    /// new connection.
     fn delete_forbidden_connections(&mut self) {
         let Some(is_forbidden) = self.source.forbidden_connections() else {
             return;
@@ -173,7 +179,7 @@ impl<S: RuleSource> Enforcer<S> {
             return;
         }
 
-        // Many entries differ only in the client's port.
+        // Many conntrack entries differ only in the client's port, so the verdicts are cached.
         let verdicts = RefCell::new(BTreeMap::new());
         let should_delete = |connection: Connection| {
             let mut verdicts = verdicts.borrow_mut();
@@ -184,13 +190,14 @@ impl<S: RuleSource> Enforcer<S> {
         warn_on_failure(delete_entries_where(&should_delete));
     }
 
-    /// Keeps the next holder of an address from continuing the connections that the last one had with isolated endpoints.
-    fn delete_connections_of_vacated(&mut self) {
-        let vacated = self.source.take_vacated();
-        if !vacated.is_empty() {
+    /// Deletes the conntrack entries between isolated endpoints and addresses that have lost their pod or DNS name.
+    /// Otherwise the next container with such an address could continue its predecessor's connections.
+    fn delete_connections_of_lost_addresses(&mut self) {
+        let lost_addresses = self.source.take_lost_addresses();
+        if !lost_addresses.is_empty() {
             let isolated = self.source.isolated_addresses();
             let prefix = self.source.ipv6_prefix();
-            warn_on_failure(delete_entries_between(&isolated, &vacated, prefix));
+            warn_on_failure(delete_entries_between(&isolated, &lost_addresses, prefix));
         }
     }
 }

@@ -9,7 +9,7 @@ use policy::blocked::{Blocked, LOG_GROUP, PACKET_BYTES};
 
 use crate::base::readiness::Readiness;
 
-/// The interval between attempts to listen, while another program does.
+/// The interval between attempts to bind the log group, which fail while another program has bound it.
 const RETRY_PAUSE: Duration = Duration::from_secs(5);
 
 /// Passes each packet that the rules report to `report`, for ever.

@@ -43,20 +43,23 @@ const PROBLEMS_SHOWN: usize = 5;
 const NO_BRIDGE_NETFILTER: &str =
     "the kernel module br_netfilter is not loaded, so isolated pods are cut off";
 
-/// The runtime that supplies the objects, for the requests that go the other way.
+/// The requests from network policy to the runtime that watches the Kubernetes API server.
 pub(crate) trait Source: Send + Sync {
     /// Looks for the pods with this name or address, beyond those that were delivered. The error is for the user.
     fn find_pods<'a>(&'a self, pod: &'a str) -> BoxFuture<'a, Result<Vec<Pod>, String>>;
 
-    /// Reconnects at once if it is not up to date, because a new pod is waiting.
+    /// Reconnects to the API server at once if the watches are not up to date, because a new pod is waiting.
     fn hurry(&self);
 }
 
 /// The enforcement of NetworkPolicies on this node.
 pub(crate) struct Policies {
     service: Service<PodRules>,
+    /// The counts of blocked connections.
     blocked: Mutex<policy::blocked::Counters>,
+    /// The addresses whose pods are being looked up on other nodes.
     lookups: Mutex<Lookups>,
+    /// Wakes the task that does those lookups.
     has_lookups: Notify,
     settings: Settings,
     source: Arc<dyn Source>,
@@ -123,7 +126,7 @@ impl Policies {
         self.service.run(endpoints, notifications, reconcile).await
     }
 
-    /// Returns whether all watches that matter deliver changes.
+    /// Returns whether the rules have been compiled, and all API watches that they depend on are up to date.
     fn is_current(&self) -> bool {
         self.service.view().is_compiled && self.service.inbox().is_current(clock::now())
     }

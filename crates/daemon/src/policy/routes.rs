@@ -16,11 +16,13 @@ use crate::http::Refusal;
 /// What enforces NetworkPolicies, and what enforces the rules of containers. A daemon has at most one of them.
 type Shared = State<(Option<Arc<Policies>>, Option<Arc<ContainerPolicy>>)>;
 
+/// The query parameters of the status route.
 #[derive(Deserialize)]
 struct Selection {
     address: Option<IpAddr>,
 }
 
+/// The query parameters of the explain route.
 #[derive(Deserialize)]
 struct Question {
     from: String,
@@ -39,6 +41,7 @@ pub(crate) fn routes(
         .with_state((policies, containers))
 }
 
+/// Returns the enforcer of NetworkPolicies, or the error that says that this daemon has none.
 fn enforced(State((policies, _)): Shared) -> Result<Arc<Policies>, Refusal> {
     policies.ok_or_else(|| {
         Refusal::bad("this daemon enforces no network policy: launch it with --policy for the rules of containers; 'weft kube' enforces NetworkPolicies, unless EXPECT_NPC is 0")

@@ -1,4 +1,5 @@
-//! Gives tasks their turns with the enforcer, and runs it whenever something may have changed.
+//! Serialises access to the enforcer, and runs it whenever something may have changed. A turn is one period of
+//! exclusive access: see [`Service::turn`].
 
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -16,10 +17,13 @@ use crate::endpoint::Endpoints;
 /// The longest pause after a turn. It leaves time for new endpoints while the rules keep changing.
 const PAUSE_MAX: Duration = Duration::from_millis(200);
 
+/// Shares one [`Enforcer`] between tasks.
 pub(super) struct Service<S: RuleSource> {
     enforcer: Arc<tokio::sync::Mutex<Enforcer<S>>>,
+    /// The changes that the next turn applies.
     inbox: Mutex<S::Inbox>,
     wake: Notify,
+    /// The source's state, published after each turn.
     view: watch::Sender<Arc<S::View>>,
     status: watch::Sender<Status>,
 }
@@ -59,7 +63,8 @@ impl<S: RuleSource> Service<S> {
         self.status.borrow().clone()
     }
 
-    /// Gives the source its mail, runs `work` on a thread, and publishes the result.
+    /// Locks the enforcer, applies the changes in the inbox, and runs `work` on a blocking thread. Then publishes the
+    /// new status and view.
     pub(super) async fn turn<T: Send + 'static>(
         &self,
         work: impl FnOnce(&mut Enforcer<S>) -> T + Send + 'static,

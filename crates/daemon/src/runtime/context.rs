@@ -17,9 +17,11 @@ use crate::http::Commands;
 
 /// The services that are passed to a runtime when it starts.
 pub(crate) struct Context {
+    /// This host's peer name.
     pub(crate) name: PeerName,
     pub(crate) driver: Handle,
     pub(crate) endpoints: Endpoints,
+    /// Answers the diagnostic queries of other peers, and has the list of this host's containers.
     pub(crate) peers: Arc<Responder>,
     /// Absent with `--no-dns`.
     pub(crate) dns: Option<Dns>,
@@ -29,7 +31,7 @@ pub(crate) struct Context {
     pub(crate) host_root: PathBuf,
     /// The daemon's health conditions, as of their last periodic check.
     pub(crate) conditions: watch::Receiver<Vec<Condition>>,
-    /// The requests for which a handover waits.
+    /// The requests in progress. A handover to a new daemon waits until they are complete.
     pub(crate) commands: Arc<Commands>,
     pub(crate) tasks: Tasks,
 }

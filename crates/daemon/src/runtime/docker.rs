@@ -1,4 +1,5 @@
-//! The Docker runtime: the Engine client, the API proxy and the libnetwork drivers. No other module talks to the Engine.
+//! The Docker runtime: the Engine client, the API proxy and the libnetwork drivers. No other module talks to the
+//! Engine.
 
 mod activation;
 mod bridges;
@@ -35,7 +36,7 @@ use crate::status::model::{RuntimeSource, RuntimeStatus};
 use client::{Docker, DockerError};
 use containers::Containers;
 use libnetwork::DefaultNetwork;
-use plugin_config::Offer;
+use plugin_config::DriverSetup;
 use projects::Projects;
 use proxy_access::TcpPorts;
 pub use proxy_access::local_engine_tls;
@@ -45,6 +46,7 @@ use reconcile::Reconciler;
 pub(super) struct DockerRuntime {
     client: Docker,
     containers: Arc<Containers>,
+    /// The Compose projects that span hosts, with the services that this host runs (`--compose-projects`).
     listing: Listing,
     proxy: Option<proxy::Bound>,
     libnetwork: Option<libnetwork::Bound>,
@@ -83,7 +85,7 @@ impl DockerRuntime {
 
         if let Some(options) = &config.plugin {
             let default = config.ipam.as_ref().map(|ipam| ipam.default_subnet);
-            let offer = Offer {
+            let setup = DriverSetup {
                 docker: self.client.clone(),
                 options: options.clone(),
                 default: default.map(|subnet| subnet.cidr(subnet.base())),
@@ -94,7 +96,7 @@ impl DockerRuntime {
                 domain: self.containers.domain.clone(),
                 ignored_options: std::sync::Mutex::default(),
             };
-            self.libnetwork = Some(libnetwork::Bound::new(offer).await?);
+            self.libnetwork = Some(libnetwork::Bound::new(setup).await?);
         }
         Ok(())
     }
@@ -111,13 +113,14 @@ impl DockerRuntime {
         Arc::new(self.services())
     }
 
+    /// Collects the shared state that the status report and the control API read.
     fn services(&self) -> Services {
         Services {
             findings: Arc::clone(&self.containers.findings),
             troubles: Arc::clone(&self.containers.troubles),
             proxy_addresses: self.proxy.as_ref().map(proxy::Bound::addresses),
             proxy_ports: self.proxy.as_ref().and_then(proxy::Bound::tcp_ports),
-            offer: self.libnetwork.as_ref().map(libnetwork::Bound::offer),
+            setup: self.libnetwork.as_ref().map(libnetwork::Bound::setup),
             programs: self.proxy.as_ref().map(|proxy| Arc::clone(&proxy.programs)),
             network: self
                 .libnetwork
@@ -151,6 +154,7 @@ impl DockerRuntime {
             )
     }
 
+    /// Starts the proxy, the drivers and reconciliation. They run for as long as the returned tasks live.
     pub(super) async fn start(self, context: &Context) -> anyhow::Result<Vec<Task>> {
         let troubles = Arc::clone(&self.containers.troubles);
         let projects = Projects::new(self.listing, self.client, troubles, context);
@@ -163,7 +167,7 @@ impl DockerRuntime {
         let drivers = self
             .libnetwork
             .as_ref()
-            .map(|bound| bound.offer().drivers())
+            .map(|bound| bound.setup().drivers())
             .unwrap_or_default();
         let proxy = self
             .proxy
@@ -196,7 +200,7 @@ struct Services {
     troubles: Arc<health_conditions::Troubles>,
     proxy_addresses: Option<Vec<String>>,
     proxy_ports: Option<TcpPorts>,
-    offer: Option<Arc<Offer>>,
+    setup: Option<Arc<DriverSetup>>,
     programs: Option<Arc<proxy::WaitPrograms>>,
     network: Option<Arc<DefaultNetwork>>,
 }
@@ -204,7 +208,7 @@ struct Services {
 impl RuntimeSource for Services {
     fn describe(&self, status: &mut RuntimeStatus) {
         status.proxy.clone_from(&self.proxy_addresses);
-        status.plugin = self.offer.as_ref().map(|offer| offer.shown());
+        status.plugin = self.setup.as_ref().map(|setup| setup.shown());
     }
 
     fn conditions(&self) -> Vec<Condition> {
@@ -214,9 +218,9 @@ impl RuntimeSource for Services {
             .chain(self.findings.conditions())
             .chain(self.troubles.conditions())
             .chain(
-                self.offer
+                self.setup
                     .iter()
-                    .flat_map(|offer| crate::base::sync::locked(&offer.ignored_options).clone()),
+                    .flat_map(|setup| crate::base::sync::locked(&setup.ignored_options).clone()),
             )
             .chain(
                 self.programs

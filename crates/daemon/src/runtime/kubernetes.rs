@@ -1,4 +1,4 @@
-//! Kubernetes: follows the Nodes, makes this node ready for pods, supplies the objects of network policy, and reclaims
+//! Kubernetes: watches the Nodes, makes this node ready for pods, supplies the objects of network policy, and reclaims
 //! the addresses of deleted Nodes (docs/internals/kubernetes.md). Pods themselves arrive through the CNI plugin.
 
 mod checks;
@@ -67,21 +67,23 @@ pub(crate) struct Kubernetes {
     /// The pods' range.
     range: Ipv4Cidr,
     families: IpFamilies,
+    /// The addresses that this node requests for itself in the pod network.
     expose: Vec<Wanted>,
     /// The Nodes, once they have been listed.
     nodes: watch::Sender<Option<Arc<Nodes>>>,
-    /// Whether the node has had all that pods need on it.
+    /// Whether the node has been set up for pods: IP forwarding, its address in the pod network, and network policy.
     is_prepared: AtomicBool,
-    /// Whether the daemon has also reached its peers.
+    /// Whether the node is set up and the daemon has also reached its peers.
     is_ready: AtomicBool,
     /// Why the node is not ready.
     obstacle: Mutex<Option<String>>,
-    /// Why the node has no ring.
+    /// Why the node is still waiting for the IPAM ring, which divides the address range among the peers.
     ring_wait: Mutex<Option<kube::ring::Wait>>,
     /// The results of periodic checks.
     findings: Mutex<Vec<Condition>>,
     /// This node's pods that ask for a bandwidth limit.
     limited_pods: Mutex<Vec<String>>,
+    /// Notified when this daemon must end, so that the daemon of another pod can take over the node.
     asked_to_give_way: Notify,
 }
 
@@ -195,7 +197,7 @@ impl Kubernetes {
         self.asked_to_give_way.notified().await;
     }
 
-    /// Returns whether this node is known to be deleted, so that no daemon will follow this one.
+    /// Returns whether this Node is known to be deleted, so that no daemon will replace this one.
     pub(crate) fn is_node_deleted(&self) -> bool {
         let nodes = self.nodes.borrow();
         nodes

@@ -21,15 +21,16 @@ use crate::base::clock::Calendar;
 pub(crate) const RECORD: &str = "absent_peers";
 /// How long a peer may be unreachable before it is reported. A crashed daemon is back sooner.
 const GRACE_SECS: u64 = 5;
-/// The same for an owner of addresses that this host has not seen since its start.
+/// The grace period for an owner of addresses that this host has not seen since its start.
 const UNSEEN_GRACE_SECS: u64 = 30;
-/// The same for a peer that has announced its restart, as a Kubernetes pod does.
+/// The grace period for a peer that has announced its restart, as a Kubernetes pod does.
 const RESTART_GRACE_SECS: u64 = 120;
-/// How long a peer's notice applies if the peer does not go.
+/// How long a peer's advance notice of its departure stays valid while the peer is still reachable.
 const NOTICE_SECS: u64 = 30;
-/// Two hosts date the same absence at most this differently.
+/// The most by which two hosts' start times for the same absence can differ.
 const TOLERANCE_SECS: u64 = 70;
-/// The most records. Beyond that, the oldest that is not a loss goes first.
+/// The maximum number of records. Beyond that, the oldest record of a stopped or removed peer is
+/// dropped first.
 pub(crate) const RECORDS_MAX: usize = 1024;
 /// The most peers whose DNS names are kept, and the most names of each.
 const NAMED_PEERS_MAX: usize = 16;
@@ -44,12 +45,14 @@ pub(crate) type ContainerName = (String, Ipv4Addr);
 pub(crate) struct Absence {
     pub(crate) nickname: String,
     pub(crate) cause: AbsenceCause,
+    /// When the absence began, in seconds since 1970.
     pub(crate) since: u64,
     /// Where this host was connected to it.
     pub(crate) address: Option<IpAddr>,
-    /// Whether it owned addresses. If so, it counts as removed once another peer has them.
+    /// Whether the peer owned addresses. If so, it counts as removed once another peer has them.
     was_owner: bool,
-    /// Whether this host only knows it from the ring, so that any other peer knows better.
+    /// Whether this host knows the peer only from the IPAM ring, and never saw it leave. Another
+    /// peer's notice then takes precedence.
     is_inferred: bool,
     /// The DNS names of its containers, each with its address.
     pub(crate) names: Vec<ContainerName>,
@@ -67,7 +70,7 @@ pub(crate) struct Observation<'a> {
     pub(crate) names_of: &'a dyn Fn(PeerName) -> Vec<ContainerName>,
 }
 
-/// What is kept of a reachable peer, in case it goes.
+/// What is kept of a reachable peer, in case it becomes unreachable.
 #[derive(Debug)]
 struct Presence {
     nickname: String,

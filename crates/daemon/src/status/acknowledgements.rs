@@ -106,7 +106,8 @@ impl Acknowledgements {
     }
 }
 
-/// Without a subject, the evidence identifies a condition. Its numbers are left out, because counts change.
+/// Returns the key that identifies a condition. Without a subject, the evidence text is used with
+/// its digits removed, because counts change.
 fn key(condition: &Condition) -> Key {
     let without_numbers = || {
         condition

@@ -34,6 +34,7 @@ pub(crate) struct Collector {
     log: ConditionLog,
     cni_calls: CniCalls,
     readers: Arc<Semaphore>,
+    /// Publishes the conditions that each periodic check has found.
     checked: watch::Sender<Vec<Condition>>,
 }
 

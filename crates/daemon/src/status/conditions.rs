@@ -162,6 +162,7 @@ impl BlockedPeers {
     }
 }
 
+/// Returns a condition for each neighbour with which UDP traffic is blocked.
 fn of_tunnels(status: &NodeStatus, own_port: u16) -> impl Iterator<Item = (PeerName, Condition)> {
     let connections =
         BTreeMap::from_iter(status.mesh.connections.iter().map(|link| (link.link, link)));

@@ -12,8 +12,11 @@ use report::health::{Condition, Kind};
 
 use super::connections::micros;
 
-/// The loss in percent and the queueing delay from which a full link is a health condition. TCP causes less in any transfer.
+/// The loss in percent from which a saturated link is a health condition. An ordinary TCP transfer
+/// causes less.
 const FULL_LOSS_PERCENT: u32 = 5;
+/// The queueing delay from which a saturated link is a health condition. An ordinary TCP transfer
+/// causes less.
 const FULL_DELAY: Duration = Duration::from_millis(100);
 
 /// Returns the loss of the tunnel in use.
@@ -56,6 +59,7 @@ pub(super) fn conditions(node: &NodeStatus, now: Instant) -> Vec<Condition> {
     found
 }
 
+/// Returns the condition for a path that keeps failing.
 fn instability(
     connection: &ConnectionStatus,
     tunnel: &TunnelStatus,
@@ -72,6 +76,7 @@ fn instability(
     Some(Condition::new(Kind::ConnectionUnstable, evidence).about(name))
 }
 
+/// Returns the condition for a lossy or saturated path.
 fn condition(connection: &ConnectionStatus, tunnel: &TunnelStatus) -> Option<Condition> {
     let avoided = tunnel.loss.avoided;
     let avoided = avoided.filter(|(_, summary)| summary.quality == PathQuality::Lossy);

@@ -396,6 +396,7 @@ fn gauge(text: &mut String, name: &str, help: &str, value: impl Display) {
     let _ = writeln!(text, "{name} {value}");
 }
 
+/// Writes the `HELP` and `TYPE` lines of a metric.
 fn head(text: &mut String, name: &str, kind: &str, help: &str) {
     let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
 }

@@ -37,7 +37,7 @@ use crate::host::HostHandle;
 pub(crate) struct Status {
     /// The health conditions, in the order of the catalogue.
     pub(crate) conditions: Vec<Condition>,
-    /// The conditions that the operator has acknowledged, which are not among the former.
+    /// The conditions that the operator has acknowledged. They are not in `conditions`.
     pub(crate) acknowledged: Vec<Condition>,
     /// The peers that are lost or stopped.
     pub(crate) absent: Vec<(PeerName, Absence)>,
@@ -144,8 +144,11 @@ pub(crate) struct AllocationTotals {
     pub(crate) unreachable_ips: u64,
     pub(crate) pending_allocates: usize,
     pub(crate) pending_claims: usize,
+    /// The number of ranges that two peers claim.
     pub(crate) contested: usize,
+    /// The number of ranges whose previous owner has not confirmed the transfer.
     pub(crate) unconfirmed: usize,
+    /// The number of addresses in use here whose range another peer took over.
     pub(crate) displaced: usize,
     pub(crate) ring_entries: usize,
     /// Whether another machine has this peer's name.

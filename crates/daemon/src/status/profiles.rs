@@ -16,7 +16,8 @@ use crate::base::config::Config;
 const ADDRESSES_MAX: usize = 1024;
 const SETTINGS_MAX: usize = 32;
 const VALUE_BYTES_MAX: usize = 256;
-/// A peer that has not answered this often is an older release, until it asks by itself.
+/// A peer that has not answered this many times is taken for an older release, and is not asked
+/// again until it announces a change itself.
 const ATTEMPTS_MAX: u8 = 4;
 /// How long an address must be on two hosts to count as a duplicate. One that moves can briefly appear on both.
 const DUPLICATE_TIME: Duration = Duration::from_secs(5);
@@ -27,11 +28,14 @@ const POLICY: &str = SharedSetting::Policy.flag();
 /// What is known of one other peer.
 #[derive(Debug, Default)]
 struct Other {
+    /// The peer as `name(nickname)`.
     label: String,
     profile: Profile,
-    /// Whether its profile is current, and whether it has been told of the last change of ours.
+    /// Whether `profile` is up to date.
     is_current: bool,
+    /// Whether the peer has been told of the last change of this host's profile.
     is_notified: bool,
+    /// The number of consecutive queries without an answer.
     attempts: u8,
 }
 

@@ -50,7 +50,8 @@ impl HealthRecords {
         locked(&self.absences)
     }
 
-    /// Records the addresses of the lasting connections.
+    /// Records the addresses of the connections that are listed in the topology, leaving out
+    /// on-demand ones.
     pub(crate) fn observe_neighbours(&self, mesh: &MeshStatus) {
         let lasting = mesh.connections.iter().filter(|link| link.is_listed);
         let neighbours = lasting.map(|link| (link.remote, link.remote_address.ip()));
@@ -92,7 +93,8 @@ impl HealthRecords {
     }
 }
 
-/// These records only inform, so a damaged one does not keep the daemon from starting.
+/// Reads a stored table. These tables are only informational, so a damaged one is ignored and does
+/// not keep the daemon from starting.
 fn read<T: DeserializeOwned + Default>(store: &Store, name: &str) -> T {
     let value = store.get(name);
     let value = value.inspect_err(|_| tracing::warn!(record = name, "ignoring a damaged record"));

@@ -6,7 +6,8 @@ use ipam::status::{IpamStatus, Shortage};
 use report::health::{Condition, Kind};
 use wire::quote::printable;
 
-/// How long a refusal counts as evidence where the ring cannot show whether addresses have been freed since.
+/// How long a refused request counts as evidence of a shortage, if the ring cannot show whether
+/// addresses have been freed since.
 const REFUSAL_MEMORY: Duration = Duration::from_mins(10);
 /// How long after the start the other peers may take to connect.
 const CONNECT_TIME: Duration = Duration::from_secs(10);

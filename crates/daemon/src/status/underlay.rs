@@ -25,6 +25,7 @@ const CHANGE_MEMORY: Duration = Duration::from_mins(10);
 #[derive(Debug, Clone, Copy)]
 struct Sighting {
     mac: MacAddr,
+    /// The previous MAC address, and when it changed.
     former: Option<(MacAddr, Instant)>,
     watched_at: Instant,
 }
@@ -54,7 +55,7 @@ impl Underlay {
             arp::read_table()
         };
 
-        self.follow_macs(&watched, &table, now);
+        self.update_macs(&watched, &table, now);
         self.conditions.clear();
         if suspects.is_empty() {
             return;
@@ -81,7 +82,8 @@ impl Underlay {
             }));
     }
 
-    fn follow_macs(
+    /// Updates the MAC addresses of the `watched` peers from the ARP table, and records changes.
+    fn update_macs(
         &mut self,
         watched: &[Ipv4Addr],
         table: &BTreeMap<Ipv4Addr, ArpEntry>,
@@ -107,6 +109,8 @@ impl Underlay {
         }
     }
 
+    /// Returns the condition for a silent peer whose MAC address has recently changed, which
+    /// suggests that another machine has its IP address.
     fn conflict(&self, address: Ipv4Addr, now: Instant) -> Option<Condition> {
         let Sighting { mac, former, .. } = self.macs.get(&address)?;
         let (former, _) = former.filter(|(_, at)| now < *at + CHANGE_MEMORY)?;
@@ -182,10 +186,10 @@ mod tests {
             BTreeMap::from([(address, entry)])
         };
         let (mut underlay, now) = (Underlay::default(), crate::base::clock::now());
-        underlay.follow_macs(&[address], &table("02:00:00:00:00:01"), now);
-        underlay.follow_macs(&[], &BTreeMap::new(), now);
+        underlay.update_macs(&[address], &table("02:00:00:00:00:01"), now);
+        underlay.update_macs(&[], &BTreeMap::new(), now);
         assert!(underlay.conflict(address, now).is_none());
-        underlay.follow_macs(&[address], &table("02:00:00:00:00:02"), now);
+        underlay.update_macs(&[address], &table("02:00:00:00:00:02"), now);
         assert!(underlay.conflict(address, now).is_some());
         assert!(underlay.conflict(address, now + CHANGE_MEMORY).is_none());
     }

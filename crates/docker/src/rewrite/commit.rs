@@ -3,7 +3,8 @@
 use crate::PROGRAM;
 use crate::object::{Object, WrongType};
 
-/// Returns the body of a commit request for a container that Docker Engine has `described`; `None` to leave it unchanged.
+/// Returns the body of a commit request for a container that Docker Engine has `described`; `None` to leave it
+/// unchanged.
 pub fn commit(json: &[u8], described: &[u8]) -> Result<Option<Vec<u8>>, WrongType> {
     let stored = Object::parse(described)
         .unwrap_or_default()

@@ -1,4 +1,5 @@
-//! Create requests of Compose: what they say of a service's storage, and the changes that make its names those of its project.
+//! Create requests of Compose: what they say of a service's storage, and the changes that make its names those of its
+//! project.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +19,7 @@ const ANONYMOUS_NAME_CHARS: usize = 64;
 /// Storage in a request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Mount {
-    /// What it is.
+    /// The volume or directory that is mounted.
     pub storage: Storage,
     /// Its path on the host, if it is a bind mount. That may be a single file.
     pub host_path: Option<String>,
@@ -37,7 +38,8 @@ impl Creation {
         Service::from_labels(&self.labels().ok()?)
     }
 
-    /// Makes a hook's container like one of `compose run`: it gets the labels with its service's `rules`, and loses the aliases.
+    /// Makes a hook's container like one of `compose run`: it gets the labels with its service's `rules`, and loses
+    /// the aliases.
     pub fn confine_hook<'a>(
         &mut self,
         rules: impl Iterator<Item = (&'a str, &'a str)>,
@@ -60,19 +62,19 @@ impl Creation {
         Ok(())
     }
 
-    /// Gives the container Weft's interface beside those of its own networks.
-    pub const fn join_beside(&mut self) {
-        self.joins_beside = true;
+    /// Makes the container keep its Docker networks, and get Weft's interface in addition.
+    pub const fn keep_own_networks(&mut self) {
+        self.keeps_own_networks = true;
     }
 
-    /// Records that the container is of a listed project, and has this storage.
+    /// Records in labels that the container's project is in `--compose-projects`, and that it uses this storage.
     pub fn mark_listed(&mut self, storage: &[Storage]) -> Result<(), WrongType> {
         let json = serde_json::to_string(storage).expect("texts and booleans can be written");
         self.set_label(LISTED_LABEL, "true")?;
         self.set_label(STORAGE_LABEL, &json)
     }
 
-    /// Removes that mark, which an image or a copy of another container may have.
+    /// Clears [`LISTED_LABEL`], which the request may inherit from its image or copy from another container.
     pub fn mark_unlisted(&mut self, image: &Image) -> Result<(), WrongType> {
         if image.label(LISTED_LABEL).is_some() || self.body.object("Labels")?.has(LISTED_LABEL) {
             self.set_label(LISTED_LABEL, "")?;
@@ -131,8 +133,9 @@ impl Creation {
         Ok(())
     }
 
-    /// Makes the container search its project's domain first, and in a listed project not Weft's own. A container that has
-    /// search domains keeps them. Returns whether it had none.
+    /// Sets the container's DNS search list: its project's domain, then Weft's domain unless the project `is_listed`,
+    /// then the host's search domains. A container with search domains of its own keeps them. Returns whether the list
+    /// was set.
     pub fn search_project(
         &mut self,
         service: &Service,
@@ -164,8 +167,8 @@ impl Creation {
         Ok(true)
     }
 
-    /// Makes the container try its search domains before a short name itself, unless it has an `ndots` option. On a network that
-    /// projects share, Docker would answer a short name with any project's container.
+    /// Makes the container try its search domains before a short name itself, unless it has an `ndots` option. On a
+    /// network that projects share, Docker would answer a short name with any project's container.
     pub fn search_before_short_names(&mut self) -> Result<(), WrongType> {
         let mut options = self.host_config.texts("DnsOptions")?.unwrap_or_default();
         if !options.iter().any(|option| option.starts_with("ndots:")) {
@@ -271,7 +274,7 @@ impl Declared {
     }
 }
 
-/// Returns the rest of a path that is a directory or is in it.
+/// Returns the part of `path` after `directory`, if `path` is that directory or is inside it.
 fn below<'a>(path: &'a str, directory: &str) -> Option<&'a str> {
     let rest = path
         .strip_prefix(directory)

@@ -23,10 +23,10 @@ pub struct Creation {
     pub(super) body: Object,
     pub(super) host_config: Object,
     variables: Vec<String>,
-    /// Whether it must be rewritten even if the container does not join.
+    /// Whether the request must be rewritten even if the container does not join Weft's network.
     pub(super) is_changed: bool,
     /// Whether the container keeps its networks and its host name, and gets Weft's interface beside them.
-    pub(super) joins_beside: bool,
+    pub(super) keeps_own_networks: bool,
 }
 
 /// The defaults that an image sets for its containers.
@@ -52,7 +52,8 @@ pub struct Joined {
     pub warning: Option<String>,
 }
 
-/// Adds a warning, which Docker's client prints, to the response to a create request. Returns `None` if that is malformed.
+/// Adds a warning, which Docker's client prints, to the response to a create request. Returns `None` if that is
+/// malformed.
 pub fn add_warning(response: &[u8], warning: String) -> Option<Vec<u8>> {
     let mut response = Object::parse(response)?;
     let mut warnings = response.texts("Warnings").ok()?.unwrap_or_default();
@@ -98,7 +99,7 @@ impl Creation {
             variables: body.texts("Env")?.unwrap_or_default(),
             body,
             is_changed: false,
-            joins_beside: false,
+            keeps_own_networks: false,
         }))
     }
 
@@ -131,7 +132,8 @@ impl Creation {
         values.collect()
     }
 
-    /// Gives an empty value to those of these labels that the request lacks, so that the image's does not apply.
+    /// Sets each of these labels to an empty value unless the request has it, so that the image's value does not
+    /// apply.
     pub fn mask_labels<'a>(
         &mut self,
         names: impl IntoIterator<Item = &'a str>,
@@ -148,7 +150,8 @@ impl Creation {
 
     /// Takes the container off Docker's default bridge, so that it has only the interface that Weft attaches.
     pub fn leave_docker_network(&mut self) -> Result<(), WrongType> {
-        // A request that copies another container has that one's label, and the mode that the proxy has set.
+        // A request that copies an existing container already has the label, and the mode `none` that the proxy set
+        // for that container. The label is kept then, because it still has the mode that the user asked for.
         let mut labels = self.body.object("Labels")?;
         if !labels.has(NETWORK_MODE_LABEL) || !self.has_no_docker_network() {
             let mode = if self.has_no_docker_network() {
@@ -191,7 +194,7 @@ impl Creation {
         let mode = self.host_config.text("NetworkMode")?;
         // The first occurrence of a variable counts.
         let variables = self.variables.iter().chain(image.env.iter().flatten());
-        let addresses = if self.joins_beside {
+        let addresses = if self.keeps_own_networks {
             membership::addresses("bridge", variables, true)
         } else {
             membership::addresses(&mode, variables, injection.gives_unasked)
@@ -229,7 +232,7 @@ impl Creation {
         }
 
         let warning = match &injection.names {
-            Some(names) if self.joins_beside => {
+            Some(names) if self.keeps_own_networks => {
                 add_dns(&mut self.host_config, names, None)?;
                 None
             }
@@ -292,6 +295,7 @@ impl Creation {
         Ok((entrypoint, had_program))
     }
 
+    /// Fails if the wait program's mount would hide the container's working directory or one of its volumes.
     fn refuse_hidden_paths(&self, image: &Image) -> Result<(), RewriteError> {
         let directory = Some(self.body.text("WorkingDir")?).filter(|given| !given.is_empty());
         mount::refuse_hidden(directory.as_deref().or(image.working_dir.as_deref()))?;

@@ -11,8 +11,9 @@ use crate::object::{Object, WrongType};
 
 /// From this API version on, addresses appear only under `Networks`.
 const WITHOUT_OWN_ADDRESS: Version = (1, 52);
-/// The driver option that marks the entry of the proxy's interface among a container's networks. Updaters copy those entries into
-/// the request for a new container, which must not also join the Docker network of that name.
+/// The driver option that marks the entry which the proxy adds to a container's networks in an inspect response. Tools
+/// that recreate containers copy those entries into their create request. The mark lets the proxy remove its entry
+/// again, so that the new container does not also join the Docker network of that name.
 const MARK: &str = "weft.attached-by-proxy";
 
 /// A container's address in Weft's network.
@@ -100,15 +101,16 @@ fn is_marked(endpoint: &Object) -> bool {
         .is_ok_and(|options| options.has(MARK))
 }
 
-/// Returns whether a request connects a container with the entry that [`inspect`] has added to another one's description.
-pub fn connects_described_entry(json: &[u8]) -> bool {
+/// Returns whether a request connects a container with the entry that [`inspect`] has added to another one's
+/// description.
+pub fn connects_copied_entry(json: &[u8]) -> bool {
     let endpoint = Object::parse(json).and_then(|request| request.object("EndpointConfig").ok());
     endpoint.as_ref().is_some_and(is_marked)
 }
 
 impl Creation {
     /// Removes the entry that [`inspect`] has added to the description which this request copies.
-    pub fn remove_described_entry(&mut self) -> Result<(), WrongType> {
+    pub fn remove_copied_entry(&mut self) -> Result<(), WrongType> {
         let mut networking = self.body.object("NetworkingConfig")?;
         let mut endpoints = networking.object("EndpointsConfig")?;
         if is_marked(&endpoints.object(INSPECT_NETWORK)?) {

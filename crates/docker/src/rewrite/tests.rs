@@ -346,9 +346,9 @@ fn descriptions_show_the_address_where_their_version_has_one() {
     let networks = &new["NetworkSettings"]["Networks"];
     let copy = json!({"NetworkingConfig": {"EndpointsConfig": networks}}).to_string();
     let mut copy = Creation::parse(copy.as_bytes(), (1, 52)).unwrap().unwrap();
-    copy.remove_described_entry().unwrap();
+    copy.remove_copied_entry().unwrap();
     assert!(!copy.networks().unwrap().contains(&"weave".to_owned()));
-    assert!(connects_described_entry(
+    assert!(connects_copied_entry(
         json!({"EndpointConfig": networks["weave"]})
             .to_string()
             .as_bytes()

@@ -26,11 +26,11 @@ pub(super) fn options(
             Direction::Egress => EGRESS,
         };
 
-        // With `joins_public`, the peer `internet` replaces all public addresses and domain names.
-        let mut write_rules = |joins_public| {
+        // With `uses_internet_peer`, the peer `internet` replaces all public addresses and domain names.
+        let mut write_rules = |uses_internet_peer| {
             let mut peers = BTreeMap::<String, BTreeSet<_>>::new();
             for (end, port) in connections {
-                for peer in peers_of(end, domain, joins_public, &mut unnamed) {
+                for peer in peers_of(end, domain, uses_internet_peer, &mut unnamed) {
                     peers.entry(peer).or_default().insert(*port);
                 }
             }
@@ -102,7 +102,7 @@ fn looked_up_names<'a>(connections: &[Observed<'a>], lookups: &[&'a str]) -> BTr
 fn peers_of(
     end: &End,
     domain: Option<&str>,
-    joins_public: bool,
+    uses_internet_peer: bool,
     unnamed: &mut BTreeSet<String>,
 ) -> Vec<String> {
     let is_outside = end.kind != Kind::Container;
@@ -117,7 +117,9 @@ fn peers_of(
     }
 
     // A domain rule allows only public addresses.
-    if is_outside && (joins_public || !end.addresses.iter().any(|address| is_public(*address))) {
+    if is_outside
+        && (uses_internet_peer || !end.addresses.iter().any(|address| is_public(*address)))
+    {
         peers.clear();
     }
 
@@ -128,7 +130,7 @@ fn peers_of(
     for &address in &end.addresses {
         let is_public = is_outside && is_public(address);
         match address {
-            _ if is_public && joins_public => peers.push("internet".to_owned()),
+            _ if is_public && uses_internet_peer => peers.push("internet".to_owned()),
             _ if is_public && is_named => {}
             IpAddr::V4(address) => peers.push(address.to_string()),
             IpAddr::V6(address) => peers.push(format!("[{address}]")),

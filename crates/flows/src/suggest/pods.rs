@@ -9,7 +9,8 @@ use policy::{Direction, Protocol};
 use super::nodes::NodeBlocks;
 use super::{Observed, note, ranges};
 
-/// The labels that controllers give to one pod or one revision. The next would not have them.
+/// The labels that controllers give to a single pod or revision. A selector with them would not match the pod's
+/// replacement.
 const VOLATILE_LABELS: [&str; 10] = [
     "apps.kubernetes.io/pod-index",
     "batch.kubernetes.io/controller-uid",
@@ -43,9 +44,9 @@ enum Peer<'a> {
 /// Where a policy differs from the traffic.
 #[derive(Default)]
 struct Caveats {
-    /// The pods that it gives by their addresses.
+    /// The pods that the policy matches by address, because they have no known labels.
     unlabelled_pods: BTreeSet<String>,
-    /// The connections with nodes that it leaves out.
+    /// The connections with nodes that the policy leaves out.
     unmatched_nodes: BTreeSet<String>,
 }
 

@@ -16,7 +16,7 @@ use super::options::{Options, RuleList};
 use super::published::{self, PublishedPort, Publisher};
 use super::rule::{Pattern, Peer, Rule, Span, range_text};
 use crate::chain::{PolicyChain, group_name};
-use crate::compiler::{Demand, add_policies};
+use crate::compiler::{PolicyNeeds, add_policies};
 use crate::directory::{Directory, Group};
 use crate::local::{Interface, LocalPod};
 use crate::nodes::Bridges;
@@ -62,7 +62,7 @@ pub struct Member {
     pub has_default_route: bool,
     /// Whether it has that gateway only because it has rules.
     pub has_gateway_for_rules: bool,
-    /// The interface indexes of the host's links that lead to it from other networks, and are to carry nothing.
+    /// The indexes of the host's veths that connect the container to other networks, and whose packets are dropped.
     pub cut_off_links: Vec<u32>,
 }
 
@@ -103,12 +103,12 @@ impl Member {
         })
     }
 
-    /// Returns its first or its second list of rules in a direction.
+    /// Returns the container's first or second list of rules in a direction. See [`Options::lists`].
     fn list(&self, direction: Direction, nth: usize) -> Option<RuleList<'_>> {
         self.options.lists(direction).nth(nth)
     }
 
-    /// Returns it as a pod that is isolated by its first or its second lists.
+    /// Returns the container as a pod that is isolated in each direction in which it has an `nth` list of rules.
     fn as_local(&self, nth: usize) -> LocalPod {
         let mut pod = LocalPod {
             interface: Interface {
@@ -164,8 +164,8 @@ impl Compiler {
             && (address.is_ipv4() || self.settings.families.prefix().is_some())
     }
 
-    /// Brings the sets up to date with the names. Returns whether that concerns one of the containers, and the addresses that
-    /// no longer have a name that their rules mention.
+    /// Applies the changes of DNS names to the sets. Returns whether a set that these containers use has changed, and
+    /// the addresses that have lost a name which their rules mention.
     pub fn follow_names<'a>(
         &mut self,
         members: impl Iterator<Item = &'a Member>,
@@ -179,7 +179,7 @@ impl Compiler {
         let patterns = BTreeSet::from_iter(rules.filter_map(Rule::name));
 
         let mut is_relevant = false;
-        let mut vacated = BTreeSet::new();
+        let mut lost_addresses = BTreeSet::new();
         for (address, lost) in changed {
             let labels = labels_of(self.names.of(address));
             let before = self.directory.holder_of(address);
@@ -189,7 +189,7 @@ impl Compiler {
                 let has = labels.contains_key(pattern.as_str());
                 is_relevant |= had != has;
                 if !has && lost.iter().any(|name| pattern.matches(name)) {
-                    vacated.insert(address);
+                    lost_addresses.insert(address);
                 }
             }
 
@@ -197,11 +197,11 @@ impl Compiler {
             let holder = (!labels.is_empty()).then(|| Arc::new(Pod::with_labels(labels)));
             self.directory.set_holder(address, holder);
         }
-        (is_relevant, vacated)
+        (is_relevant, lost_addresses)
     }
 
-    /// Compiles the rules for these interfaces. Containers may always ask Weft's DNS server at `dns_addresses`. Unless it
-    /// `can_enforce` them, those with rules are cut off.
+    /// Compiles the rules for these interfaces. Containers may always query Weft's DNS server at `dns_addresses`. If
+    /// `can_enforce` is false, all traffic of the containers with rules is dropped.
     pub fn compile(
         &mut self,
         members: &[&Member],
@@ -221,12 +221,12 @@ impl Compiler {
         hooks::add_cut_off_links(&mut layout.ruleset, members);
 
         let chains = chains_of(members, prefix);
-        let demands = chains.iter().filter_map(|(key, (chain, calls))| {
+        let needs = chains.iter().filter_map(|(key, (chain, calls))| {
             let chains = vec![chain.as_ref()?];
             let calls = *calls;
-            Some(Demand { key, chains, calls })
+            Some(PolicyNeeds { key, chains, calls })
         });
-        let no_room = add_policies(&mut layout.ruleset, &mut self.directory, demands.collect());
+        let no_room = add_policies(&mut layout.ruleset, &mut self.directory, needs.collect());
 
         let mut crowded_out = BTreeSet::new();
         let mut has_second_stage = false;
@@ -356,6 +356,7 @@ fn labels_of<'a>(names: impl Iterator<Item = &'a str>) -> Labels {
     patterns.map(|pattern| (pattern, String::new())).collect()
 }
 
+/// Returns the NetworkPolicy peer that selects the addresses whose DNS names match a pattern. See [`labels_of`].
 fn peer_of(pattern: &Pattern) -> PodPeer {
     PodPeer {
         namespaces: Namespaces::Named(String::new()),
@@ -363,6 +364,7 @@ fn peer_of(pattern: &Pattern) -> PodPeer {
     }
 }
 
+/// Returns the text that identifies a list of rules, so that equal lists share a chain.
 fn key_of(direction: Direction, rules: &[Rule]) -> String {
     rules
         .iter()
@@ -438,6 +440,7 @@ fn span_match((protocol, first, last): Span) -> String {
     }
 }
 
+/// Returns the addresses of an interface and of all others in the same network namespace.
 fn own_addresses(member: &Member, all: &[&Member]) -> BTreeSet<Ipv4Addr> {
     let is_sibling =
         |other: &&&Member| member.netns_id.is_some() && other.netns_id == member.netns_id;

@@ -23,7 +23,7 @@ const NOT_PUBLIC: [&str; 8] = [
 pub(super) struct Internet([Vec<Addresses>; 2]);
 
 impl Internet {
-    /// Leaves out the subnets of the containers too.
+    /// Returns the public addresses, minus the containers' `own` subnets.
     pub(super) fn without(own: &[Cidr]) -> Self {
         let subnet = |text: &str| text.parse::<Cidr>().expect("it is a subnet");
         let excluded = Vec::from_iter(

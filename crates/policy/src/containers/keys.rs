@@ -16,7 +16,7 @@ pub const OTHER_NETWORKS: &str = "weft.other-networks";
 pub const KEYS: [&str; 5] = [INGRESS, EGRESS, AUDIT, UNBOUND, OTHER_NETWORKS];
 
 const PREFIX: &str = "weft.";
-/// Takes the place of `PREFIX` in the keys that a container has from its network. A release that does not know such keys
+/// Replaces `PREFIX` in the keys that a container inherits from its network. A release that does not know such keys
 /// refuses them, and so never runs the container without these rules.
 const NETWORK_PREFIX: &str = "weft.network.";
 /// The prefixes that users write by mistake, after the name of the network or its driver.
@@ -43,8 +43,9 @@ pub fn select_keys(
         }
     }
 
-    // The proxy writes an empty label for each key that is not given, and tools copy those to a new container. An empty rule
-    // beside no such labels comes from a variable that was not set.
+    // Weft's Docker API proxy writes an empty label for each key that is not given, and tools copy those labels to
+    // new containers, so empty labels are dropped. But if the proxy's other labels are absent, an empty
+    // `weft.ingress` or `weft.egress` comes from an unset variable. It is kept, so that the parser reports it.
     if are_labels {
         let is_masked = keys.contains_key(AUDIT) && keys.contains_key(UNBOUND);
         let has_rules = |key: &str| [INGRESS, EGRESS].contains(&key);
@@ -101,6 +102,7 @@ fn nearest_key(name: &str) -> Option<&'static str> {
     nearest.filter(|key| distance(key) <= 2)
 }
 
+/// Returns a name in lower case and of limited length, for comparisons.
 fn fold(name: &str) -> String {
     String::from_iter(name.to_lowercase().chars().take(SHOWN_CHARS_MAX))
 }

@@ -8,10 +8,12 @@ use super::compiler::Member;
 use super::rule::Pattern;
 use crate::ruleset::{Name, TimedElement, ipv6_name, name_of};
 
-/// Programs keep addresses for longer than their TTL.
+/// The shortest time for which a resolved address is allowed, because programs cache addresses for longer than their
+/// TTL.
 const LIFETIME_MIN: Duration = Duration::from_secs(600);
 const LIFETIME_MAX: Duration = Duration::from_secs(86_400);
-/// The time that an element gets on top, so that repeated queries cause at most one write in that time.
+/// The extra time in an element's timeout, so that repeated DNS queries cause at most one write to nftables in that
+/// time.
 const MARGIN: Duration = Duration::from_secs(60);
 /// How long before its end an address that was used is renewed.
 const RENEWAL_WINDOW: Duration = Duration::from_secs(120);
@@ -33,7 +35,8 @@ impl std::fmt::Display for TooManyAddresses {
     }
 }
 
-/// The set of one domain pattern of one interface. The next interface with its name or address gets another.
+/// The nftables set for one domain pattern of one interface. A later interface with the same name or address gets a
+/// different set.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LearnedSet(Name);
 
@@ -110,7 +113,8 @@ impl Learned {
         ending
     }
 
-    /// Returns the new timeout of an address that a container has used. One that learns many keeps room for more.
+    /// Returns the new timeout of an address that a container has used. A container with many learned addresses gets
+    /// a shorter timeout, so that it does not reach the limit.
     pub fn renewal_timeout(&self, member: &Member, now: Instant) -> Duration {
         if self.count(member, now) < ADDRESSES_MAX / 4 {
             LIFETIME_OF_USED

@@ -1,4 +1,5 @@
-//! The names that count for each address: the live ones, and for a short time those of a host that cannot be reached.
+//! The DNS names by which rules match each address. When a host becomes unreachable, its names are called hidden, and
+//! still match for a short time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -8,7 +9,7 @@ use super::rule::Pattern;
 
 /// How long the names of an unreachable host still count. That covers a restart of its daemon, or of this one.
 const GRACE: Duration = Duration::from_secs(10);
-/// How long an address that has got a name again is given to get back the others.
+/// When an address with hidden names gets a live name again, how long its other names have to reappear.
 const RETURN_TIME: Duration = Duration::from_secs(2);
 /// How long the names of an unreachable host are remembered, to notice that another container has their address.
 const REMEMBERED_FOR: Duration = Duration::from_secs(3600);
@@ -30,6 +31,7 @@ pub struct Names {
 struct Hidden {
     names: BTreeSet<String>,
     phase: Phase,
+    /// When the current phase ends.
     until: Instant,
     /// Whether the names come from the sets of the previous daemon. Their deletion may have been missed.
     is_inherited: bool,
@@ -70,8 +72,9 @@ impl Names {
         }
     }
 
-    /// Lets an address that has no name yet count as matching a pattern for ten seconds, as it did for the previous daemon.
-    /// Unless it has such a name by then, it has lost it.
+    /// Takes over an address from the previous daemon's set for a pattern. If the address has no DNS name yet, it
+    /// keeps matching the pattern for ten seconds. Without a matching name by then, it counts as having lost that
+    /// name.
     pub fn inherit(&mut self, address: Ipv4Addr, pattern: &Pattern, now: Instant) {
         let name = pattern.as_str();
         if self.live.contains_key(&address) {
@@ -168,6 +171,7 @@ impl Names {
         self.enter(address, Phase::Counting, now + GRACE);
     }
 
+    /// Moves the hidden names of an address, if it has any, to a new phase with a new deadline.
     fn enter(&mut self, address: Ipv4Addr, phase: Phase, until: Instant) {
         if let Some(hidden) = self.hidden.get_mut(&address) {
             self.deadlines.remove(&(hidden.until, address));

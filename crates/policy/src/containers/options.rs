@@ -1,4 +1,4 @@
-//! The policy of one container: its own options, and those of its network. A connection needs the consent of both.
+//! The policy of one container: its own options, and those of its network. A connection passes only if both allow it.
 
 use super::keys::{
     AUDIT, EGRESS, INGRESS, Keys, OTHER_NETWORKS, UNBOUND, as_written, is_network_key, shown,
@@ -35,7 +35,7 @@ struct Layer {
 pub struct RuleList<'a> {
     /// The connections that are allowed.
     pub rules: &'a [Rule],
-    /// Whether the others are only logged.
+    /// Whether all other connections are only logged, not dropped.
     pub is_audited: bool,
 }
 
@@ -99,7 +99,7 @@ impl Options {
         Self::parse(keys, Some(ANY_DOMAIN)).map(drop)
     }
 
-    /// Returns the options that allow nothing, for a container whose own are not known.
+    /// Returns options that allow nothing, for a container whose real options are not known.
     pub fn closed() -> Self {
         let own = Layer {
             ingress: Some(Vec::new()),
@@ -185,15 +185,17 @@ impl Options {
             .any(|list| list.rules.iter().any(is_outside))
     }
 
-    /// Returns whether everybody who has given it rules has permitted a network to which they do not apply.
+    /// Returns whether `weft.other-networks` is set wherever rules are set: on the container, on its network, or on
+    /// both.
     pub fn allows_other_networks(&self) -> bool {
         [&self.own, &self.of_network]
             .into_iter()
             .all(|layer| !layer.has_rules() || layer.allows_other_networks)
     }
 
-    /// Returns whether its container may have another interface, which has the `other` options if it is one of Weft's. Egress rules
-    /// tolerate only an interface that is confined in the same way.
+    /// Returns whether the container may have a second interface beside the one with these options. `other` has the
+    /// second interface's options if it is on a Weft network. With egress rules, the second interface must be
+    /// restricted in the same way, because it would otherwise bypass them.
     pub fn tolerates(&self, other: Option<&Self>) -> bool {
         let is_matched_by = |layer: &Layer, others: &[Option<RuleList<'_>>]| {
             layer.egress.is_none()

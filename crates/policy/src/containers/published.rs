@@ -13,12 +13,13 @@ use crate::ruleset::Table;
 /// The most ports of one container. Each can take a socket, and a rule in each address family.
 const PORTS_MAX: usize = 1024;
 
-/// Consecutive ports of the host that lead to as many of a container.
+/// A range of host ports that is forwarded to an equally long range of container ports.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PublishedPort {
     /// The protocol.
     pub protocol: Protocol,
-    /// The host's address. An unspecified one stands for all of its family, and none for all of both.
+    /// The host address to listen on. `0.0.0.0` or `::` means all addresses of that family, and `None` all of both
+    /// families.
     pub host_address: Option<IpAddr>,
     /// The host's ports.
     pub host_ports: RangeInclusive<u16>,
@@ -79,7 +80,7 @@ impl PublishedPort {
             && other.host_ports.start() <= self.host_ports.end()
     }
 
-    /// Returns the container's port, if this entry has the host's socket that is bound to an address.
+    /// Returns the container port for the host socket at `bound`, if that socket belongs to this entry.
     pub fn target_of(&self, protocol: Protocol, bound: SocketAddr) -> Option<u16> {
         let has_address = match self.host_address {
             Some(own) => own == bound.ip(),
@@ -104,6 +105,7 @@ impl PublishedPort {
             .collect()
     }
 
+    /// Returns the DNAT rules that forward these ports to one address of the container.
     fn rules(&self, container: IpAddr) -> Vec<String> {
         let (family, target) = match container {
             IpAddr::V4(address) => ("ip", address.to_string()),
@@ -158,7 +160,8 @@ pub(super) fn add_chains(
             let to = format!("{family} daddr {address}");
             sources.push(format!("{to} {family} saddr {address} masquerade"));
             sources.push(format!("{to} fib saddr type local masquerade"));
-            // Only the first translation counts, so this one keeps the client's address from being masqueraded.
+            // Only the first source NAT rule that matches a connection takes effect. This rule maps the client's
+            // address to itself, so that no later rule masquerades it.
             if publisher.has_default_route {
                 sources.push(format!("{to} snat {family} to {family} saddr"));
             }

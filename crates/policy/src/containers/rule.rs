@@ -266,7 +266,8 @@ fn parse_ipv6_block(text: &str) -> Result<Peer, String> {
     block(cidr.ok_or("brackets are for an IPv6 address or subnet, as in [2001:db8::/32]")?)
 }
 
-/// Refuses an address with a prefix length, because it may have been meant as one address.
+/// Returns the peer for a subnet. Refuses a CIDR with host bits, such as 192.0.2.7/24, because the user may have
+/// meant the single address.
 fn block(cidr: Cidr) -> Result<Peer, String> {
     if cidr.network() != cidr {
         let subnet = cidr.network();

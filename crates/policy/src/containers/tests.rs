@@ -298,7 +298,7 @@ fn hidden_names_count_for_ten_seconds_and_only_a_new_holder_ends_connections() {
     let step = |compiler: &mut Compiler, secs| {
         let now = start + Duration::from_secs(secs);
         compiler.names.handle_timeout(now);
-        let (_, vacated) = compiler.follow_names([&db].into_iter());
+        let (_, lost_addresses) = compiler.follow_names([&db].into_iter());
         let verdict = compiler.verdict(
             (&db, Direction::Ingress),
             (Other::OnBridge(WEB.into()), None),
@@ -311,7 +311,7 @@ fn hidden_names_count_for_ten_seconds_and_only_a_new_holder_ends_connections() {
             .ruleset
             .replacement(TABLE);
         assert_eq!(script.contains("{ 10.32.0.2 }"), is_allowed);
-        (is_allowed, vacated.contains(&WEB))
+        (is_allowed, lost_addresses.contains(&WEB))
     };
     for (returning, expected) in [("web", (true, false)), ("other", (false, true))] {
         let mut compiler = compiler();

@@ -31,18 +31,18 @@ pub enum Other {
 /// What the rules do with a connection or a query.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Outcome {
-    /// They allow it.
+    /// The rules allow it.
     Allowed,
-    /// It passes only because they are audited.
+    /// The rules would block it, but they are in audit mode, so it passes.
     WouldBlock,
-    /// They refuse it.
+    /// The rules block it.
     Blocked,
 }
 
 /// What the rules of one direction say about the other end.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Verdict {
-    /// The rules that name it.
+    /// The rules whose peer matches the other end.
     pub matching: Vec<String>,
     /// The ports that all rules allow.
     pub allowed: Vec<Span>,
@@ -100,8 +100,8 @@ impl Verdict {
 }
 
 impl Options {
-    /// Returns what happens to a DNS query for an outside name, which must be in lower case and without the final dot. No rule
-    /// names `None`, which stands for a name that cannot be written.
+    /// Returns what happens to a DNS query for an outside name, which must be in lower case and without the final
+    /// dot. `None` is a name that cannot be written in a rule, so no domain rule matches it.
     pub fn lookup(&self, name: Option<&str>) -> Outcome {
         let mut lists = self.lists(Direction::Egress);
         match lists.find(|list| !allows_lookup(list, name)) {

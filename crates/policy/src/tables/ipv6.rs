@@ -18,7 +18,8 @@ const TO_LINK_OR_GROUP: &str = "ip6 daddr fe00::/7 ";
 pub(super) fn to_many(verdict: &str) -> [String; 3] {
     [
         format!("ip6 daddr fe80::/10 {DROP}"),
-        // Every socket receives some groups of the narrowest scopes without joining them, so those are like broadcasts.
+        // Every socket receives some multicast groups of the narrowest scopes without joining them, so those scopes
+        // are treated as broadcasts.
         format!("ip6 daddr & ff0c:: == ff00:: {DROP}"),
         format!("ip6 daddr ff00::/8 {verdict}"),
     ]

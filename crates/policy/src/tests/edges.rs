@@ -42,7 +42,7 @@ fn a_nodes_report_counts_only_for_that_pod_and_only_where_the_api_is_silent() {
     node.set_pod(&starting("new", "first"));
     node.load();
     report(&mut node, &[]);
-    assert!(!node.passes(9, 1) && node.compiled.vacated.contains(&address));
+    assert!(!node.passes(9, 1) && node.compiled.lost_addresses.contains(&address));
 
     // Its connections continue when the API takes over.
     report(&mut node, &[9]);
@@ -51,7 +51,7 @@ fn a_nodes_report_counts_only_for_that_pod_and_only_where_the_api_is_silent() {
     started["status"]["podIP"] = "10.0.0.9".into();
     node.set_pod(&started);
     report(&mut node, &[]);
-    assert!(node.passes(9, 1) && node.compiled.vacated.is_empty());
+    assert!(node.passes(9, 1) && node.compiled.lost_addresses.is_empty());
     assert!(!node.compiler.needs_lookup(address));
     assert!(!node.compiler.needs_lookup(Ipv4Addr::new(192, 0, 2, 1)));
 }

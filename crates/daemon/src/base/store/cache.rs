@@ -12,6 +12,7 @@ use crate::base::clock;
 /// The minimum interval between recovery attempts, because opening the file reads all of it.
 pub(crate) const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+/// The error for a write while the file is closed for a handover.
 const CLOSED: &str = "the file is closed";
 
 /// All records, and the state of the file.

@@ -16,6 +16,7 @@ use rustix::fs::{StatVfsMountFlags, statvfs};
 const RECORDS: TableDefinition<'static, &str, &[u8]> = TableDefinition::new("records");
 /// The number of attempts to open a file that another process has open, and the interval between them.
 const OPEN_TRIES: u32 = 100;
+/// The interval between attempts to open the file.
 const OPEN_PAUSE: Duration = Duration::from_millis(20);
 /// The store has all records in memory, so redb needs a cache only for the pages that a write passes through.
 const CACHE_BYTES: usize = 4 << 20;
@@ -32,13 +33,15 @@ pub(super) type Changes = BTreeMap<String, Option<Vec<u8>>>;
 /// Opens or creates the file, checks every page, and reads all records.
 pub(super) fn open(path: &Path) -> Result<(Database, Records), redb::Error> {
     let size = std::fs::metadata(path).map(|found| found.len()).ok();
-    // A new file gets its name only when it is complete, so this one has lost its contents.
+    // A new file is renamed into place only when it is complete. An empty file has therefore lost
+    // its contents.
     if size == Some(0) {
         return Err(StorageError::Corrupted("the file is empty".to_owned()).into());
     }
 
     if size.is_none() {
-        // A file whose creation was interrupted could never be opened.
+        // Create the database under a temporary name, because a file whose creation was interrupted
+        // could never be opened.
         let fresh = path.with_added_extension("new");
         File::create(&fresh)?;
         drop(Database::create(&fresh)?);

@@ -131,7 +131,9 @@ fn lock_holder(path: &Path) -> Option<u32> {
             .filter(|pid| *pid != std::process::id())
             .find(is_holder)
     };
-    // The descriptors may be hidden from this process. The caller may kill the PID, so it must not be stale.
+    // This process may not be allowed to see the descriptors of the lock's owner, so the recorded
+    // PID is the last resort. The caller may kill that PID, so check that it has not been reused by
+    // an unrelated program.
     let is_plausible = |pid: &u32| is_exiting(*pid) || runs_locking_subcommand(*pid);
     recorded
         .filter(is_holder)

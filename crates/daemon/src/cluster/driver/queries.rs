@@ -45,12 +45,17 @@ impl Reply {
 /// The queries in both directions.
 #[derive(Debug)]
 pub(crate) struct Queries {
+    /// The reply channels of the queries that this host has sent, by peer and query number.
     awaited: Mutex<BTreeMap<(PeerName, u64), oneshot::Sender<Reply>>>,
+    /// The rate limiter for incoming queries.
     budget: Mutex<TokenBucket>,
+    /// The queue of incoming queries that have passed the rate limiter.
     admitted: mpsc::Sender<Incoming>,
+    /// The receiving end of `admitted`, until the responder takes it.
     incoming: Mutex<Option<mpsc::Receiver<Incoming>>>,
     /// The queries that the node itself wants to send.
     relay_tests: mpsc::Sender<RelayTest>,
+    /// The receiving end of `relay_tests`, until its task takes it.
     requested_tests: Mutex<Option<mpsc::Receiver<RelayTest>>>,
 }
 

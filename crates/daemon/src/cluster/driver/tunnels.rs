@@ -27,7 +27,7 @@ pub trait DataPlane: Send {
     /// Returns the counters of a link's frames.
     fn frame_counts(&self, link: LinkId) -> Option<FrameCounts>;
 
-    /// Gives a link's TCP tunnel this connection, or ends the one that it has.
+    /// Sets the connection of a link's TCP tunnel. `None` closes the current connection.
     fn set_stream(&mut self, link: LinkId, stream: Option<TcpStream>);
 
     /// Returns the next pending event, if any. Fails once the data plane has stopped and all events are drained.

@@ -24,12 +24,12 @@ impl Inviter {
         Some(Self(socket.into()))
     }
 
-    /// Returns whether a connection that begins with these bytes is meant for it.
+    /// Returns whether a connection that begins with these bytes is meant for `weft invite`.
     pub(super) fn expects(start: &[u8]) -> bool {
         start.starts_with(MARKER)
     }
 
-    /// Gives it a connection from which nothing has been read.
+    /// Passes a connection from which nothing has been read to `weft invite`.
     pub(super) fn pass(self, stream: TcpStream) -> io::Result<()> {
         let stream = stream.into_std()?;
         // A link is reset when it is dropped, which would discard the inviter's last message.

@@ -66,11 +66,13 @@ enum Route {
 /// How a link was created, which decides when its path is first checked.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Origin {
-    /// The dial has checked it.
+    /// This host dialled the link, and checked the path then.
     Dialled,
-    /// It is checked before anything is read, so the handshake cannot complete on a path that is inside.
+    /// This host accepted the link. The path is checked before anything is read, so the handshake
+    /// cannot complete through Weft's own network.
     Accepted,
-    /// Another process has handed it over. It is checked at once, without a pause in reading.
+    /// Another process has handed the link over. The path is checked at once, without a pause in
+    /// reading.
     Resumed,
 }
 
@@ -240,6 +242,7 @@ fn look_up_all(bridge: &str, paths: &[Path]) -> io::Result<BTreeMap<Path, Route>
     Ok(paths.iter().filter_map(route).collect())
 }
 
+/// Looks up the kernel's route for a path, and classifies the outgoing interface.
 fn look_up(netlink: &mut Netlink, bridge: &str, path: Path) -> Result<Route, LinkError> {
     let Some(index) = netlink.egress_between(path.local, path.remote)? else {
         return Ok(Route::Outside);
@@ -277,6 +280,7 @@ fn is_own_port(name: &str) -> bool {
     name.starts_with("veth") || name.starts_with("weft-")
 }
 
+/// Returns whether an interface of this kind may be a tunnel.
 fn may_encapsulate(kind: &LinkKind) -> bool {
     match kind {
         LinkKind::Device | LinkKind::Bridge | LinkKind::Veth => false,

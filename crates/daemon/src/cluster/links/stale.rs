@@ -49,9 +49,10 @@ pub(super) async fn out_of_step(
     }
 }
 
-/// Whether a write was the last activity on a link that has just ended. A peer that dies at that moment causes a false
-/// positive, which costs one dial.
-pub(super) fn was_given_up(stream: &TcpStream) -> bool {
+/// Returns whether a link that has just ended was written to after its last acknowledgement. That
+/// suggests that the peer had already closed the connection and answered the write with a reset. A
+/// peer that dies at that moment causes a false positive, which costs one dial.
+pub(super) fn ended_after_write(stream: &TcpStream) -> bool {
     TcpAckState::of(stream).is_some_and(|sample| sample.since_write < sample.since_acknowledgement)
 }
 
@@ -69,6 +70,7 @@ impl Watch {
         Some(now - first_at)
     }
 
+    /// Adds a sample, and returns whether TCP keeps rejecting the peer's acknowledgements.
     fn is_out_of_step(&mut self, sample: TcpAckState, now: Instant) -> bool {
         // An acknowledgement that was accepted after the first sample restarts the observation.
         if self

@@ -17,6 +17,7 @@ use super::{LinkEvent, Links, dial};
 use crate::base::clock;
 use crate::base::task::Task;
 
+/// The first bytes of a TCP tunnel's connection.
 const MARKER: &[u8; 8] = b"weft-tcp";
 /// How long a token is valid, and how long a dial may take.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -16,16 +16,18 @@ use crate::diagnostics::containers;
 
 /// The most paths that are tried for one name.
 const PATHS_MAX: usize = 16;
-/// After the first few paths, each waits so long, which keeps below the rate limit of queries.
+/// How many paths are tried without a pause.
 const QUICK_PATHS: usize = 4;
+/// The pause before each path after the first `QUICK_PATHS`, which keeps below the rate limit of
+/// queries.
 const PATH_PAUSE: Duration = Duration::from_millis(300);
 
-/// What a word stands for.
+/// The addresses that the destination given by the user resolves to.
 #[derive(Default)]
 pub(super) struct Destination {
     /// At least one.
     pub(super) addresses: Vec<Ipv4Addr>,
-    /// Whether they are those of a name in DNS.
+    /// Whether the addresses come from a name in DNS.
     is_name: bool,
     /// The container and its host, if a health check keeps the name out of DNS.
     withheld_by: Option<String>,
@@ -42,7 +44,8 @@ impl Destination {
 }
 
 impl Inquiry<'_> {
-    /// Returns what the source means by a word. `found` is what it means outside any project.
+    /// Resolves the destination `word` as the source container would, which prefers names in its
+    /// own Compose project. `found` is the result of resolving `word` outside any project.
     pub(super) async fn destination(
         &self,
         from: &[Ipv4Addr],
@@ -174,6 +177,8 @@ impl Inquiry<'_> {
         withheld.ok_or(error)
     }
 
+    /// Finds the container whose DNS name matches `word`, but is kept out of DNS by a failing
+    /// health check.
     fn find_withheld(
         &self,
         word: &str,
@@ -293,7 +298,7 @@ impl Inquiry<'_> {
                 .filter(|pair| **pair != closest)
                 .map(|pair| (*self, *pair)),
         );
-        let prefix = self.means.endpoints.families().configured.prefix();
+        let prefix = self.services.endpoints.families().configured.prefix();
         if self.prefix.is_none() && prefix.is_some() {
             let dual = pairs.iter().filter(|[_, to]| has_ipv6.contains(to));
             paths.extend(dual.map(|pair| (Self { prefix, ..*self }, *pair)));
@@ -347,6 +352,7 @@ fn in_only_project(name: &str, names: &NamesSnapshot) -> Option<Vec<Ipv4Addr>> {
         .map(|(_, addresses)| addresses)
 }
 
+/// Returns advice on how to attach a running Docker container to the network.
 fn how_to_attach(container: &str, service: Option<&Service>) -> String {
     let Some(Service { project, name, .. }) = service else {
         return format!(

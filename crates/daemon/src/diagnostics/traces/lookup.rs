@@ -12,7 +12,7 @@ use linux::netns::{Netns, run_in};
 use names::{Hostname, Lookup, LookupError, resolv};
 use tokio::sync::Semaphore;
 
-use super::holders;
+use super::interfaces_with_addresses;
 use crate::base::{clock, random, task};
 use crate::dns::Dns;
 
@@ -39,7 +39,7 @@ pub(crate) async fn resolve(
     };
     task::run_blocking(move || {
         let _permit = permit;
-        let [found, _] = holders(
+        let [found, _] = interfaces_with_addresses(
             &bridge,
             [request.from, Ipv4Addr::UNSPECIFIED].map(Into::into),
         )
@@ -184,6 +184,7 @@ pub(crate) fn addresses_from(server: SocketAddr, name: &str, time: Duration) -> 
     }
 }
 
+/// Sends a DNS query over UDP, and retransmits it until there is a response or time is up.
 fn ask(server: SocketAddr, name: &Hostname, deadline: Instant) -> io::Result<Answer> {
     let any = if server.is_ipv4() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED)

@@ -8,7 +8,7 @@ use linux::netlink::{Egress, LinkError, Netlink, RouteQuery};
 use linux::netns::run_in;
 use wire::quote::printable;
 
-use super::holders;
+use super::interfaces_with_addresses;
 
 /// Returns where the namespace of `netlink` sends a packet.
 pub(super) fn next_hop(netlink: &mut Netlink, query: RouteQuery) -> Result<NextHop, LinkError> {
@@ -28,7 +28,7 @@ pub(super) fn next_hop(netlink: &mut Netlink, query: RouteQuery) -> Result<NextH
 
 /// Returns what a gateway does with a packet, if an attached container or any interface of this host has its address.
 pub(crate) fn forwarding(bridge: &str, packet: Forward) -> Option<Forwarding> {
-    let [found, _] = holders(
+    let [found, _] = interfaces_with_addresses(
         bridge,
         [packet.gateway, Ipv4Addr::UNSPECIFIED].map(Into::into),
     )

@@ -52,7 +52,8 @@ impl Steps {
             }
         };
 
-        // A repeated request may fail, so it replaces the record only at its end.
+        // Only a first request stages its record now. A repeated request may fail, so it replaces
+        // the existing record only once it has succeeded.
         if request.record.is_some() && nth == 0 && self.records.get(id).await.is_none() {
             self.records.stage(id, request.record.as_ref()).await;
         }
@@ -144,6 +145,7 @@ impl Steps {
         performed
     }
 
+    /// Registers the sandbox's names, configures its interface, and updates the table.
     async fn attach(
         &self,
         id: &EndpointId,
@@ -171,7 +173,8 @@ impl Steps {
             performed.warnings.extend(warning);
             self.gc.attached(id).await;
             self.table.catch_up().await;
-            // A repeated request leaves a route that exists.
+            // A repeated request without `multicast_route` does not remove an existing multicast
+            // route.
             if request.multicast_route || !sandbox.is_attached {
                 let event = TableEvent::MulticastRoute(id.clone(), request.multicast_route);
                 self.table.apply(event);
@@ -180,13 +183,15 @@ impl Steps {
         performed
     }
 
+    /// Creates or updates the sandbox's interface with these addresses, after its routing and rules
+    /// are prepared.
     async fn plug(
         &self,
         sandbox: &Arc<OpenSandbox>,
         request: &Request,
         allocated: &[Ipv4Cidr],
     ) -> Performed {
-        // Only the endpoints of runtimes go without IPv4.
+        // Only endpoints that a runtime added can be IPv6-only.
         let families = self.host.families.available();
         let families = if request.record.is_some() {
             families
@@ -310,6 +315,7 @@ impl Steps {
         self.in_turn(move || veths.announce(&sandbox)).await
     }
 
+    /// Removes the placeholder interface that [`Self::announce`] created.
     async fn withdraw(&self, sandbox: &Arc<OpenSandbox>) {
         let sandbox = Arc::clone(sandbox);
         if let Err(error) = self.in_turn(move || Veths::withdraw(&sandbox)).await {

@@ -42,8 +42,9 @@ impl Steps {
                 AddressError::NotAdmitted(why)
             })?;
         }
-        // A ping with the same id, or UDP between the same ports, would continue a connection of the address's last holder,
-        // and observers would not see it begin.
+        // Delete the conntrack entries of the address's previous owner. Otherwise a ping with the
+        // same id, or UDP between the same ports, would match an old entry, and observers would not
+        // see a new connection.
         if candidate.is_new && !self.gate.observers.is_empty() {
             let cidrs = candidate.addresses.iter().copied().filter_map(Cidr::ipv4);
             to_forget = cidrs.map(|cidr| cidr.address()).collect();
@@ -53,7 +54,7 @@ impl Steps {
         let prefix = self.host.families.configured.prefix();
         task::run_blocking(move || {
             forget_connections(&to_forget, prefix);
-            gate.tell_observers();
+            gate.notify_observers();
         })
         .await;
         Ok(())

@@ -76,7 +76,8 @@ impl Steps {
         self.in_turn(move || forget_connections(&addresses, prefix))
             .await;
 
-        // The record goes with the last address: without it, nothing would release the others after a crash.
+        // The record must be removed in the same commit as the last address. If it were removed
+        // earlier and the daemon crashed, nothing would release the remaining addresses.
         if cidrs.len() == 1 {
             self.records.stage(id, None).await;
         } else if cidrs.is_empty() {

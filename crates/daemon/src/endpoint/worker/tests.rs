@@ -136,7 +136,7 @@ async fn a_request_ends_with_its_caller_and_with_its_holder() {
     while workers.ids().is_empty() {
         tokio::task::yield_now().await;
     }
-    workers.tell_death(&id("web"));
+    workers.notify_owner_ended(&id("web"));
     let died = dying.await.expect("an answer");
     assert!(matches!(died, Err(AddressError::Cancelled)), "{died:?}");
 }

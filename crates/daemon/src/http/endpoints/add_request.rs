@@ -66,6 +66,7 @@ fn policy_keys(body: &AddRequest) -> Result<Keys, String> {
     Ok(keys)
 }
 
+/// Returns what is wrong with the request, if anything.
 fn validation_error(app: &Api, body: &AddRequest, aliases: usize) -> Option<String> {
     let has_interface = body.netns.is_some() && !body.addresses_only;
     let needs_interface = body.mtu_bytes.is_some()

@@ -36,7 +36,7 @@ pub(super) fn restart_only(config: &Config) -> Vec<(String, String)> {
         plugin,
         compose,
         shared_labels,
-        // Such a daemon runs in the foreground, and never hands over.
+        // A daemon in Kubernetes runs in the foreground, and never hands over.
         kubernetes: _,
         passphrase_files,
         flags,
@@ -141,7 +141,8 @@ fn of_mesh(mesh: &MeshOptions) -> Fixed {
         ("host", list(*listen)),
         ("port", port.to_string()),
         ("nickname", nickname.clone()),
-        // Only release 0.1.0 needs the same passphrase. Later ones compare whether there is one.
+        // Only release 0.1.0 needs the same passphrase. Later releases only compare whether a
+        // passphrase is set.
         (PASSWORD, list(password.iter().map(mesh::Password::id))),
         ("trusted-subnets", list(trusted_subnets)),
         ("min-protocol-version", min_protocol_version.to_string()),
@@ -160,7 +161,7 @@ fn of_host(host: &HostOptions) -> Fixed {
         mtu_bytes,
         families,
         fastdp,
-        // Only a Kubernetes pod sets it, and that cannot reload.
+        // Only a Kubernetes pod sets this option, and a pod cannot reload.
         restart_grace: _,
         keeps_clients,
         enforces_policy,

@@ -18,9 +18,10 @@ pub const RESTART_REQUIRED: &str = "a restart is required to change";
 
 /// The handover message format that this release writes. A new format must be readable one release before it is written.
 const FORMAT: u32 = 1;
-/// The same layout, from a daemon that release 0.1.0 must not replace. With the same arguments, that would serve the proxy's
-/// TCP port without Docker's authentication, keep the links of a passphrase that it does not have, or return to the
-/// supervisor's passphrase after a crash.
+/// The same layout as `FORMAT`, under a number that release 0.1.0 refuses. It is written when a
+/// downgrade to 0.1.0 would be unsafe. With the same arguments, 0.1.0 would serve the proxy's TCP
+/// port without Docker's authentication, keep links that use a passphrase it does not have, or
+/// return to the supervisor's outdated passphrase after a crash.
 const FORMAT_AFTER_0_1: u32 = 2;
 const FORMATS_READ: [u32; 2] = [FORMAT, FORMAT_AFTER_0_1];
 const RELEASE: &str = env!("CARGO_PKG_VERSION");

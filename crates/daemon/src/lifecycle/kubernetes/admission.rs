@@ -22,8 +22,9 @@ use crate::runtime::kubernetes::{
     self, Client, DISCARDS_RING, NODE_UID, PodState, Settings, random,
 };
 
-/// How long a start waits for the API server: while pods need the daemon, and after a boot, when kube-proxy starts too.
+/// How long a start waits for the API server while running pods need the daemon.
 const TIMEOUT_WITH_PODS: Duration = Duration::from_secs(1);
+/// How long a start waits for the API server after a boot, when kube-proxy is starting too.
 const TIMEOUT_AFTER_BOOT: Duration = Duration::from_secs(20);
 /// The interval between checks of the annotation [`DISCARD_RING`].
 const DISCARD_POLL_PERIOD: Duration = Duration::from_secs(2);
@@ -97,6 +98,7 @@ pub(super) async fn consult(
     Ok(None)
 }
 
+/// Runs `work` until an optional deadline. Returns `None` on a timeout.
 async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {
     match deadline {
         Some(deadline) => timeout_at(deadline.into(), work).await.ok(),
@@ -146,7 +148,8 @@ async fn check(
     };
 
     let is_new = store.rows(ipam::rows::PREFIX)?.is_empty();
-    // A node may still join a cluster that lives with a partial overlap.
+    // Only a new cluster is refused if the range overlaps the Service addresses. A node may still
+    // join an existing cluster that runs with a partial overlap.
     if is_new && !has_ring {
         let listed = ranges::parse_services(client.call(&ranges::list_services()).await)?;
         let services = listed.into_iter().chain(options.api_service);
@@ -202,6 +205,7 @@ async fn discard_ring(
     Ok(())
 }
 
+/// Removes the exposed addresses from the bridge, and all IPAM state from the store.
 fn forget_addresses(bridge: &str, store: &Store) -> anyhow::Result<()> {
     if linux::network::bridge::existing_mac(bridge)?.is_some() {
         for cidr in linux::network::expose::exposed_addresses(bridge)? {

@@ -151,7 +151,9 @@ impl<F: CniFiles> Removal<F> {
         Err(restart(None))
     }
 
-    /// Keeps the node from joining again while Services and policies know pods by addresses that it would give to new ones.
+    /// Waits until the pods that lost their network in an earlier removal are deleted. Services and
+    /// policies still know those pods by their addresses, which this node would give to new pods if
+    /// it joined again now.
     async fn wait_for_disconnected_pods(&self, client: &Client) {
         let mut reported = None;
         while !self.cni.disconnected().is_empty() {
@@ -196,7 +198,8 @@ impl<F: CniFiles> Removal<F> {
         Ok(kubernetes::complete(client, removal::pods_on(&self.node)).await?)
     }
 
-    /// The pods are recorded first, because only their ports show that they were Weft's.
+    /// Removes Weft's CNI files, interfaces and state. The affected pods are recorded first,
+    /// because only their bridge ports show that they were on Weft.
     async fn clean(&self, client: &Client) -> anyhow::Result<()> {
         let pods = self.pods(client).await?;
         let links = Netlink::open()?.links()?;
@@ -254,7 +257,8 @@ impl<F: CniFiles> Removal<F> {
             self.give_up_ring(client).await?;
         }
 
-        // With the variable, the pod that follows this one may already have set the condition.
+        // If the pod's own settings ask for the removal (`is_final`), the pod that replaces this
+        // one may already have set the Node's condition.
         let is_superseded = async || {
             let own = self.own_node(client).await?;
             anyhow::Ok(own.network != Some(Network::RemovedWithPods))
@@ -357,7 +361,7 @@ async fn retry<T>(context: &str, mut step: impl AsyncFnMut() -> anyhow::Result<T
             log::warn_line(&why);
         }
         if PodState::read() != PodState::Removed {
-            // Only the probe's message depends on it.
+            // A failed write only affects the message of the readiness probe.
             let _ = PodState::Waiting(why.clone()).write();
         }
         shown = why;

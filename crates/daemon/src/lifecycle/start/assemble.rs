@@ -222,7 +222,8 @@ fn start_dns(
     Ok((dns, names))
 }
 
-/// Kubernetes names all peers, so it needs no others.
+/// Starts the task that dials former neighbours. It is not needed in Kubernetes, which names all
+/// peers.
 fn watch_former_neighbours(
     api: &Api,
     config: &Config,
@@ -246,8 +247,8 @@ fn start_diagnostics(api: &Api, config: &Config, tasks: &Tasks) -> [Task; 6] {
     );
 
     let is_successor = handover::is_successor();
-    let tells_all = is_successor && !config.shared_labels.is_empty();
-    let announcements = containers::announce_changes(peers(), tells_all, tasks.clone());
+    let notifies_all_peers = is_successor && !config.shared_labels.is_empty();
+    let announcements = containers::announce_changes(peers(), notifies_all_peers, tasks.clone());
     let connected_at = clock::now()
         + if is_successor {
             Duration::ZERO
@@ -427,12 +428,14 @@ fn follow_passphrases(
     )
 }
 
-/// Records the start. Call it after the names are restored, because the next start then looks like a continuation.
+/// Records the start. Call it only after the DNS names are restored: it removes the marker of `weft
+/// stop`, so the next start would keep names that should be discarded.
 fn record_start(config: &Config, store: &Store, tasks: &Tasks) -> anyhow::Result<()> {
     peers::remember_configured(&config.mesh, store)?;
     let state_dir = config.host.state_dir.clone();
     if forget_user_stop(&state_dir).is_err() {
-        // The mark would make the next start discard what is changed once the disk is writable again.
+        // Keep retrying. If the marker of `weft stop` stayed, the next start would discard the
+        // changes made after the disk became writable again.
         tasks.detach("recording the start", async move {
             while forget_user_stop(&state_dir).is_err() {
                 tokio::time::sleep(store::RETRY_PAUSE).await;

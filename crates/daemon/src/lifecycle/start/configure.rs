@@ -8,7 +8,7 @@ use report::health::{Condition, Kind};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
-use super::listeners::guarded_ports;
+use super::listeners::ports_blocked_for_containers;
 use crate::base::config::{Config, IpamOptions, MeshOptions};
 use crate::base::store::Store;
 use crate::base::{clock, random};
@@ -91,7 +91,7 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
             calls_ip6tables: is_filtered && host.families.prefix().is_some(),
         },
         families: host.families,
-        ports: guarded_ports(mesh, host, http),
+        ports: ports_blocked_for_containers(mesh, host, http),
         services: linux::firewall::TrafficSettings {
             vxlan_port: overlay::kind::Kind::Fastdp.port(mesh.port),
             dns: config

@@ -69,7 +69,8 @@ impl Origin for Fresh {
 
     fn open_state(self, config: &Config) -> anyhow::Result<Opened<Named>> {
         let (own, store) = peer_name::take(config, self.store)?;
-        // That may have opened the state of another peer.
+        // Check again, because choosing the name may have opened the archived state of another
+        // peer.
         encryption::refuse_downgrade(&config.mesh, &store)?;
         Ok(Opened {
             lock: self.lock,

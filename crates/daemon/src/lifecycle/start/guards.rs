@@ -14,7 +14,8 @@ pub fn end_forwarding() -> anyhow::Result<()> {
     plane::remove_leftovers().context("stopping the kernel forwarding left by a previous daemon")
 }
 
-/// Stops that forwarding if a start with a passphrase fails, because peers that were trusted may no longer be.
+/// Stops the leftover kernel forwarding if a start with a passphrase fails, because peers that were
+/// trusted before may no longer be.
 pub(super) struct LeftoverGuard {
     is_armed: bool,
 }

@@ -119,7 +119,7 @@ async fn bind_directory_socket(config: &Config) -> anyhow::Result<listen::Listen
 
 /// Returns the ports that containers must not reach: all of the daemon's, except DNS and the status and metrics ports
 /// that the operator has exposed beyond loopback.
-pub(super) fn guarded_ports(
+pub(super) fn ports_blocked_for_containers(
     mesh: &MeshOptions,
     host: &HostOptions,
     http: &HttpOptions,

@@ -71,7 +71,9 @@ fn configured(store: &Store) -> Result<Option<Vec<String>>, StoreError> {
     store.get(CONFIGURED_PEERS)
 }
 
-/// Lets fixed peers replace the Nodes' addresses, which a pod without fixed peers remembers as if `connect` had named them.
+/// Handles a switch from following the Kubernetes Nodes to a fixed list of peers. A pod that
+/// follows the Nodes stores their addresses as if `connect` had named them, so those must be
+/// forgotten for the fixed list to replace them.
 pub(super) fn forget_nodes(follows_nodes: bool, store: &Store) -> Result<(), StoreError> {
     if follows_nodes {
         store.put_eventually(CONFIGURED_PEERS, &[""; 0]);
@@ -106,7 +108,7 @@ pub(super) async fn initial_peers(
 
     let (mut peers, errors) = resolve::resolve_all(&texts).await;
     // An unknown host name is taken for a typo if it is the only peer. A resolver outage must not prevent a start.
-    let is_likely_typo = texts.len() == 1 && !errors.iter().any(resolve::PeerError::is_passing);
+    let is_likely_typo = texts.len() == 1 && !errors.iter().any(resolve::PeerError::is_transient);
     let is_fatal = |error: &&resolve::PeerError| is_likely_typo || error.later().is_none();
     let fatal: Vec<String> = errors
         .iter()
@@ -117,7 +119,7 @@ pub(super) async fn initial_peers(
         bail!("{}", fatal.join("\n"));
     }
 
-    // With other peers, the host may be joining another network.
+    // If the configured peers have changed, the host may be joining another network.
     if !resumes && configured(store)?.as_ref() != Some(&mesh.peers) {
         former_neighbours::forget(store);
     }

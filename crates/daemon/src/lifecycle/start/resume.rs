@@ -162,7 +162,8 @@ impl Origin for Handover<'_> {
     }
 }
 
-/// Takes over the changes that the old daemon could not write. They follow the links, and release 0.1.0 sends none.
+/// Takes over the changes that the old daemon could not write. In the message they come after the
+/// links. Release 0.1.0 sends none.
 fn take_unsaved(contents: &mut FdMessageReader<'_>, store: &Store) {
     let record = &mut contents.record;
     let mut read = || {
@@ -178,9 +179,9 @@ fn take_unsaved(contents: &mut FdMessageReader<'_>, store: &Store) {
     }
 }
 
-/// Asks the old daemon for the next handover message, and waits for it. The request says that this daemon reads the
-/// sockets of the bulk lanes, that it knows IPv6, and whether it enforces the rules of containers. That of an earlier
-/// release is shorter.
+/// Asks the old daemon for the next handover message, and waits for it. The request has three
+/// flags: this daemon reads the data plane's extra sockets (bulk lanes), it supports IPv6, and
+/// whether it enforces the rules of containers. Earlier releases send fewer flags.
 fn request_next(channel: &UnixStream, enforces_policy: bool) -> anyhow::Result<ReceivedFdMessage> {
     let mut request = FdMessage::default();
     request.record.put(&true).put(&true).put(&enforces_policy);
@@ -190,6 +191,8 @@ fn request_next(channel: &UnixStream, enforces_policy: bool) -> anyhow::Result<R
     next.context("receiving state from the running daemon")
 }
 
+/// Restores the node and its links from the second handover message. Returns `None` if the message
+/// is malformed.
 fn resume(
     config: node::Config,
     seed: [u8; 32],
@@ -234,7 +237,8 @@ fn take_place(
     mut successor: Successor,
     table: &Arc<ForwardingTable>,
 ) -> anyhow::Result<(Arc<Plane>, Option<Client>)> {
-    // The old daemon reads only the first request.
+    // The old daemon reads the flags only from the first request, so their value does not matter
+    // here.
     let mut last = request_next(channel, false)?;
     let mut last = last.reader();
     let forwarding = last

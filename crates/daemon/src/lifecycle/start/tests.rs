@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::bail;
 
-use super::listeners::{guarded_ports, port_of};
+use super::listeners::{port_of, ports_blocked_for_containers};
 use super::peers::initial_peers;
 use super::*;
 use crate::base::config::{self, HostOptions, HttpOptions, MeshOptions, SleeveCipher};
@@ -73,7 +73,7 @@ fn containers_are_kept_from_all_ports_but_those_the_operator_lets_others_read() 
             policy_metrics: None,
             control_group: None,
         };
-        guarded_ports(&mesh(&[], false), &host(Path::new("/")), &http)
+        ports_blocked_for_containers(&mesh(&[], false), &host(Path::new("/")), &http)
     };
     let all = guarded(some("127.0.0.1:6782"), some("localhost:6781"));
     assert_eq!(all.blocked_tcp, [6781, 6782, 6783, 6784].into());
@@ -128,7 +128,7 @@ fn the_state_of_an_encrypted_host_of_release_0_1_0_is_recognised() {
 #[test]
 fn a_daemon_that_dies_of_a_fault_writes_what_was_only_counted() {
     crate::base::log::tests::repeat_a_line();
-    assert!(run_to_its_end(async { bail!("a task ended") }).is_err());
+    assert!(run_on_runtime(async { bail!("a task ended") }).is_err());
     assert!(!crate::base::log::tests::has_counts());
 }
 

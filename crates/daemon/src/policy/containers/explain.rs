@@ -35,14 +35,14 @@ enum Named {
     Domain(String),
 }
 
-/// What is known of one end.
+/// The rules of one end of the connection, as its host has reported them.
 #[derive(Default)]
 struct Side {
     reply: RulesReply,
     /// Why its rules are not known or not enforced.
     note: Option<String>,
     /// Whether its host has not replied.
-    is_silent: bool,
+    is_unanswered: bool,
 }
 
 impl ContainerPolicy {
@@ -84,7 +84,7 @@ impl ContainerPolicy {
             own_node,
             from: egress,
             to: ingress,
-            current: !from.is_silent && !to.is_silent,
+            current: !from.is_unanswered && !to.is_unanswered,
             of_containers: true,
             notes,
         })
@@ -134,11 +134,12 @@ impl ContainerPolicy {
 
         let Ok(snapshot) = driver.snapshot().await else {
             return Side {
-                is_silent: true,
+                is_unanswered: true,
                 ..Side::default()
             };
         };
-        let (hosts, is_sure) = task::run_blocking(move || hosts_of(&snapshot, allocation)).await;
+        let (hosts, is_owner_known) =
+            task::run_blocking(move || hosts_of(&snapshot, allocation)).await;
 
         let ask = async |(peer, label): (PeerName, String)| {
             let reply = tokio::time::timeout(
@@ -161,13 +162,13 @@ impl ContainerPolicy {
                         ..Side::default()
                     };
                 }
-                Some(reply) if is_sure && !reply.enforces => {
+                Some(reply) if is_owner_known && !reply.enforces => {
                     side.note = Some(format!(
                         "The host {host} runs without --policy, so its containers have no rules."
                     ));
                 }
-                None if is_sure => {
-                    side.is_silent = true;
+                None if is_owner_known => {
+                    side.is_unanswered = true;
                     side.note = Some(format!(
                         "The host {host} did not say whether {address} has rules: it is unreachable, or runs Weave Net or an older Weft."
                     ));
@@ -238,6 +239,8 @@ impl ContainerRules {
         Ok(([resolve(0)?, resolve(1)?], notes))
     }
 
+    /// Returns the addresses of a DNS name, or else of the local container called `word`. `name` is `word` in lower
+    /// case and without the final dot.
     fn addresses_of(&self, word: &str, name: &str, domain: Option<&str>) -> Vec<Ipv4Addr> {
         let names = &self.compiler.names;
         let qualified = format!("{name}.{}", domain.unwrap_or_default());
@@ -263,7 +266,8 @@ impl ContainerRules {
             .collect()
     }
 
-    /// `resolved` has the addresses of the other end, if that is a domain name and they are known.
+    /// Evaluates the rules of the local container that `question` is about. If the other end is a domain name,
+    /// `resolved` has its addresses as far as they are known.
     fn answer(&self, question: &RulesQuestion, resolved: &[Ipv4Addr]) -> RulesReply {
         let mut reply = RulesReply {
             enforces: true,
@@ -343,7 +347,7 @@ impl ContainerRules {
         member.has_gateway_for_rules && !own.any(|cidr| cidr.network().contains(address))
     }
 
-    /// Says what keeps a container from a domain name, if that is not obvious from its rules.
+    /// Explains why a container cannot reach a domain name, if that is not obvious from its rules.
     fn problem_with_domain(&self, options: &Options, name: &str, other: Other) -> Option<String> {
         let shown = printable(name);
         if options.lookup(Some(name)) != Outcome::Allowed {
@@ -408,8 +412,8 @@ fn hosts_of(snapshot: &NodeSnapshot, address: Ipv4Addr) -> (Vec<(PeerName, Strin
     let origins = named.map(|entry| entry.origin);
     let mut hosts = BTreeSet::from_iter(origins.chain(owner.map(|entry| entry.peer)));
 
-    let is_sure = !hosts.is_empty();
-    if !is_sure && address.is_private() {
+    let is_owner_known = !hosts.is_empty();
+    if !is_owner_known && address.is_private() {
         let reachable = snapshot
             .peers()
             .filter(|(_, _, is_reachable)| *is_reachable);
@@ -422,10 +426,13 @@ fn hosts_of(snapshot: &NodeSnapshot, address: Ipv4Addr) -> (Vec<(PeerName, Strin
         None => peer.to_string(),
     };
     let asked = hosts.into_iter().take(ASKED_MAX);
-    (asked.map(|peer| (peer, label(peer))).collect(), is_sure)
+    (
+        asked.map(|peer| (peer, label(peer))).collect(),
+        is_owner_known,
+    )
 }
 
-/// Returns what one end says, and the part of `asked` that it lets pass.
+/// Returns the explanation for one end of the connection, and the ports among `asked` that its rules let pass.
 fn describe(reply: &RulesReply, address: &str, is_egress: bool, asked: Span) -> (End, Vec<Span>) {
     let container = reply.container.as_ref();
     let (key, rules, network_rules) = match container {

@@ -1,4 +1,5 @@
-//! The interfaces that have chains in the kernel, and how they follow the endpoint table. Every call blocks.
+//! The container interfaces that have nftables chains, and how they are synchronised with the endpoint table. Every
+//! call blocks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -20,7 +21,7 @@ use crate::base::task::Task;
 #[derive(Debug)]
 pub(super) struct Interface {
     pub(super) record: Record,
-    /// What the compiler gets.
+    /// The interface as the rule compiler sees it.
     pub(super) member: Member,
     pub(super) id: EndpointId,
     /// The name that users know it by.
@@ -33,13 +34,15 @@ pub(super) struct Interface {
     pub(super) sandbox: Option<String>,
     /// The indexes of the host's links into its namespace when `other_links` was read.
     pub(super) host_ends: Vec<u32>,
+    /// The other links in the container's network namespace.
     pub(super) other_links: Vec<OtherLink>,
     /// The names of the other links that bypass its rules.
     pub(super) bypasses: Vec<String>,
     /// The names of the other links that would bypass its rules, but are cut off.
     pub(super) cut_off: Vec<String>,
-    /// The entry that it has followed last. The table replaces an entry when that changes.
-    followed: Option<Arc<Entry>>,
+    /// The entry of the endpoint table at the last synchronisation. The table replaces an entry when it changes, so
+    /// an equal pointer means that nothing has changed.
+    synced_entry: Option<Arc<Entry>>,
 }
 
 /// Another link in the namespace of an interface with rules.
@@ -54,7 +57,8 @@ pub(super) struct OtherLink {
 }
 
 impl Interface {
-    /// Creates the interface of a record. One whose options cannot be read is closed.
+    /// Creates the interface of a record. If the record's options cannot be parsed, the interface gets rules that
+    /// allow nothing.
     pub(super) fn new(port: String, record: Record, domain: Option<&str>) -> Self {
         let options = Options::parse(&record.keys, domain).unwrap_or_else(|why| {
             tracing::warn!(
@@ -90,7 +94,7 @@ impl Interface {
             reservations: None,
             bypasses: Vec::new(),
             cut_off: Vec::new(),
-            followed: None,
+            synced_entry: None,
             relays: None,
             sandbox: None,
             host_ends: Vec::new(),
@@ -99,13 +103,14 @@ impl Interface {
         }
     }
 
-    /// Creates the interface for a port that was attached before policy was turned on, or by another program. Returns `None`
-    /// while it is not in use. If the kernel still isolates it, its record was lost, and it is closed.
+    /// Creates the interface for a bridge port that was attached before policy was turned on, or by another program.
+    /// Returns `None` while the port is not in use. Before this daemon's first load (`is_first_load`), nftables may still
+    /// have isolation chains for the port. Then its record was lost, and those directions allow nothing.
     pub(super) fn adopt(
         entry: &Entry,
         port: &Port,
         taken: &BTreeSet<Ipv4Addr>,
-        is_first: bool,
+        is_first_load: bool,
     ) -> Option<Self> {
         let peer = port.peer.as_ref().filter(|_| port.is_on_bridge)?;
         let addresses = entry
@@ -118,7 +123,7 @@ impl Interface {
 
         let directions = [(INGRESS, Direction::Ingress), (EGRESS, Direction::Egress)].into_iter();
         let closed = directions.filter(|(_, direction)| {
-            is_first
+            is_first_load
                 && linux::netfilter::policy_tables::has_chain(&isolation_chain(
                     &port.name, *direction,
                 ))
@@ -146,7 +151,7 @@ impl Interface {
     }
 
     /// Removes addresses that another interface gets. Returns whether its record has changed.
-    pub(super) fn give_up(&mut self, addresses: &[Ipv4Cidr]) -> bool {
+    pub(super) fn remove_addresses(&mut self, addresses: &[Ipv4Cidr]) -> bool {
         let is_kept = |cidr: &Ipv4Cidr| {
             addresses
                 .iter()
@@ -160,20 +165,20 @@ impl Interface {
 
         let has_changed = self.record.addresses.len() < before;
         if has_changed {
-            self.followed = None;
+            self.synced_entry = None;
         }
         has_changed
     }
 
-    /// Follows the entry of its endpoint. Returns `false` if the interface has ended. One that was deleted while its
-    /// container lives has not, because it is created again.
-    pub(super) fn follow(&mut self, entry: Option<&Arc<Entry>>) -> bool {
-        if let (Some(entry), Some(followed)) = (entry, &self.followed)
-            && Arc::ptr_eq(entry, followed)
+    /// Updates the interface from its entry in the endpoint table. Returns `false` if the interface is gone for good.
+    /// A veth that was deleted while its container still runs does not count as gone, because it is created again.
+    pub(super) fn sync_with_entry(&mut self, entry: Option<&Arc<Entry>>) -> bool {
+        if let (Some(entry), Some(synced_entry)) = (entry, &self.synced_entry)
+            && Arc::ptr_eq(entry, synced_entry)
         {
             return true;
         }
-        self.followed = entry.cloned();
+        self.synced_entry = entry.cloned();
 
         let entry = entry.map(Arc::as_ref);
         let port = entry.and_then(|entry| {
@@ -216,7 +221,8 @@ impl Interface {
         self.relays = None;
     }
 
-    /// Binds the published ports again after a start of the daemon, whose predecessor may still hold them, and starts their relays.
+    /// Binds the published ports if they are not bound, and starts their relays. After a restart the previous daemon
+    /// may still hold the ports, in which case a later call tries again.
     pub(super) fn serve_ports(&mut self, relay: &Relay) {
         if self.reservations.is_none() && ports::is_held_by_daemon(&self.id) {
             let bound = self.member.published.iter().map(ports::bind);

@@ -13,9 +13,9 @@ const PODMAN: &str = "podman";
 
 /// Why ports are not published.
 pub(super) enum PortError {
-    /// The container at this bridge port publishes one of them.
+    /// The container at this bridge port already publishes one of the ports.
     Published(String, PublishedPort),
-    /// Another socket has one of them.
+    /// Another socket on the host is bound to one of the ports.
     InUse(String),
     Other(String),
 }
@@ -53,13 +53,14 @@ pub(super) fn bind(port: &PublishedPort) -> io::Result<Vec<Reservation>> {
         .collect()
 }
 
-/// Chooses the host's ports. `taken` has those of the other containers, each with its bridge port.
+/// Chooses and reserves the host ports for a request. `taken` has the published ports of the other containers, each
+/// with the container's bridge port.
 pub(super) fn choose(
     id: &EndpointId,
     requested: &[Requested],
     taken: &[(&str, &PublishedPort)],
 ) -> Result<(Vec<Requested>, Vec<Reservation>), PortError> {
-    // The limits hold before any socket is opened.
+    // The limits are checked before any socket is opened.
     let probes = requested
         .iter()
         .map(|port| convert(port, port.host_port.max(1)));

@@ -1,4 +1,5 @@
-//! The stored record of each container's interface. A container can change its interface, so the next daemon relies on this.
+//! The stored record of each container's interface. A container can reconfigure its interface, so the next daemon
+//! relies on the record and not on the interface's state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::base::store::{Store, StoreError};
 /// The key prefix of the records. The name of the bridge port follows.
 const ROWS: &str = "policy/port/";
 /// The record that exists while the kernel may have the tables.
-const IS_ON: &str = "policy/on";
+const POLICY_ON_KEY: &str = "policy/on";
 
 /// What an interface was admitted with.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,8 +24,9 @@ pub(super) struct Record {
     pub(super) serial: u64,
     pub(super) mac: String,
     pub(super) addresses: Vec<String>,
+    /// The policy options, such as `weft.ingress`, as the user wrote them.
     pub(super) keys: Keys,
-    /// Each has the host's port that was chosen.
+    /// The published ports, each with the host port that was chosen.
     pub(super) ports: Vec<PublishedPort>,
     pub(super) has_default_route: bool,
 }
@@ -38,16 +40,16 @@ impl Records {
     }
 
     /// Returns whether an earlier daemon has enforced policy, and no later one has removed its tables.
-    pub(super) fn was_on(&self) -> bool {
-        !matches!(self.0.get::<bool>(IS_ON), Ok(None))
+    pub(super) fn was_policy_on(&self) -> bool {
+        !matches!(self.0.get::<bool>(POLICY_ON_KEY), Ok(None))
     }
 
-    pub(super) fn set_on(&self, is_on: bool) {
+    pub(super) fn set_policy_on(&self, is_on: bool) {
         let mut batch = self.0.batch();
         if is_on {
-            batch.put(IS_ON, &true);
+            batch.put(POLICY_ON_KEY, &true);
         } else {
-            batch.remove(IS_ON);
+            batch.remove(POLICY_ON_KEY);
         }
         // The store logs a failure, and retries.
         let _ = self.0.commit_eventually(&batch);

@@ -1,7 +1,8 @@
 //! Relays IPv6 clients of a published port to the container's IPv4 address, as Docker's userland proxy does.
 //!
-//! It gets what the kernel cannot translate: all IPv6 clients of a container without an IPv6 address, and those at `[::1]`.
-//! The container sees the host as its client, so a [`Filter`] applies the ingress rules.
+//! The relay gets the connections that DNAT cannot handle: those of all IPv6 clients if the container has no IPv6
+//! address, and those to `[::1]`. The container sees the host as its client, so a [`Filter`] applies the ingress
+//! rules.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -35,6 +36,7 @@ const ERROR_PAUSE: Duration = Duration::from_millis(100);
 pub(super) struct Relay {
     filter: Arc<dyn Filter>,
     tasks: Tasks,
+    /// Limits the clients of all relays together to [`CLIENTS_MAX`].
     client_slots: Arc<Semaphore>,
 }
 
@@ -100,7 +102,7 @@ impl PortRelay {
         }
     }
 
-    /// Returns the container's address if a new client may reach it and there is room.
+    /// Returns the container's address and a client slot, if the rules allow a new client and a slot is free.
     fn admit(
         &self,
         client: SocketAddr,
@@ -191,6 +193,8 @@ async fn connect_udp(server: SocketAddr) -> std::io::Result<Arc<UdpSocket>> {
     Ok(Arc::new(socket))
 }
 
+/// Relays the container's datagrams from `inner` to the client through `outer`, until none arrives for
+/// [`UDP_IDLE_TIME`].
 async fn pass_replies(
     inner: Arc<UdpSocket>,
     outer: Arc<UdpSocket>,

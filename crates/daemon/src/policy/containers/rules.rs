@@ -30,7 +30,7 @@ use crate::endpoint::Endpoints;
 use crate::policy::enforcer::{Enforcer, IsForbidden, RuleSource};
 pub(crate) use other_networks::second_network_refusal;
 
-/// The interval between searches for interfaces that lead past the rules.
+/// The interval between searches for other interfaces by which a container could bypass its rules.
 const SEARCH_PERIOD: Duration = Duration::from_secs(5);
 /// The interval between renewals of learned addresses.
 const RENEWAL_PERIOD: Duration = Duration::from_secs(20);
@@ -50,7 +50,7 @@ pub(super) struct View {
     pub(super) interfaces: Vec<InterfaceView>,
     /// The options of the containers that have egress rules, by address.
     pub(super) egress: BTreeMap<Ipv4Addr, Arc<Options>>,
-    /// The bridge ports whose rules do not fit.
+    /// The bridge ports whose rules exceed the host's limits on nftables rules, sets and elements.
     pub(super) crowded_out: BTreeSet<String>,
 }
 
@@ -72,10 +72,13 @@ struct Inputs {
 
 pub(super) struct ContainerRules {
     pub(super) compiler: Compiler,
+    /// The addresses that domain rules currently allow, from DNS responses.
     pub(super) learned: Learned,
     /// By their bridge ports.
     pub(super) interfaces: BTreeMap<String, Interface>,
+    /// Whether `--policy` is given.
     is_on: bool,
+    /// The domain of Weft's DNS, unless DNS is off.
     domain: Option<String>,
     records: Records,
     /// Absent until the daemon serves, and again once a daemon without `--policy` has removed the tables.
@@ -85,12 +88,16 @@ pub(super) struct ContainerRules {
     relay: Option<Relay>,
     /// Absent until the first compilation.
     inputs: Option<Inputs>,
-    /// The addresses that have lost a name which rules mention, until their connections are forgotten.
-    vacated: BTreeSet<Ipv4Addr>,
+    /// The addresses that have lost a DNS name which rules mention, and whose conntrack entries are still to be
+    /// deleted.
+    lost_addresses: BTreeSet<Ipv4Addr>,
     /// Whether `route_localnet` may be on for the sake of published ports. The CNI plugin `portmap` sets it too.
     routes_localnet: bool,
+    /// Whether this daemon has loaded the rules at least once.
     has_loaded: bool,
+    /// When the next full search for containers' other interfaces is due.
     search_at: Instant,
+    /// When the next renewal of learned addresses is due.
     renew_at: Instant,
     view: Arc<View>,
 }
@@ -106,7 +113,7 @@ impl Enforcer<ContainerRules> {
         let notifications = self.open()?;
         let rules = &mut self.source;
         if rules.is_on {
-            rules.records.set_on(true);
+            rules.records.set_policy_on(true);
             rules.relay = Some(relay);
         }
         rules.inherit_sets();
@@ -115,10 +122,10 @@ impl Enforcer<ContainerRules> {
         Ok(notifications)
     }
 
-    /// Follows the endpoint table, and then does what [`enforce`](Self::enforce) does.
+    /// Synchronises the interfaces with the endpoint table, and then does what [`enforce`](Self::enforce) does.
     pub(super) fn reconcile(&mut self) -> bool {
         let rules = &mut self.source;
-        if !rules.follow_endpoints() {
+        if !rules.sync_with_endpoints() {
             return true;
         }
         if !rules.is_on && rules.interfaces.is_empty() {
@@ -171,7 +178,7 @@ impl ContainerRules {
             dns: None,
             relay: None,
             inputs: None,
-            vacated: BTreeSet::new(),
+            lost_addresses: BTreeSet::new(),
             routes_localnet,
             has_loaded: false,
             search_at: clock::now(),
@@ -202,7 +209,8 @@ impl ContainerRules {
                     .into_iter()
                     .flat_map(|is_ipv6| read(&set.name(is_ipv6)))
                 {
-                    // The first load replaces the set, and with it the record of what was used.
+                    // The first load replaces the set, which resets the counters that show which addresses were used.
+                    // So those addresses are renewed now.
                     let mut left = element.expires_in.unwrap_or_default();
                     if element.was_used {
                         left = left.max(renewal);
@@ -250,7 +258,7 @@ impl ContainerRules {
     }
 
     /// Drops the interfaces that have ended, and adopts those that were not admitted. Returns whether the table could be read.
-    fn follow_endpoints(&mut self) -> bool {
+    fn sync_with_endpoints(&mut self) -> bool {
         let Some(entries) = self.endpoints.as_ref().and_then(Endpoints::entries) else {
             return false;
         };
@@ -274,7 +282,7 @@ impl ContainerRules {
                 interface.record.addresses.len() + interface.record.ports.len()
             };
             let size_before = size(interface);
-            let exists = interface.follow(entries.get(&interface.id));
+            let exists = interface.sync_with_entry(entries.get(&interface.id));
             let is_kept = exists && (self.is_on || interface.member.options.has_rules());
             if !is_kept || size(interface) != size_before {
                 changed.insert(port.clone());
@@ -300,7 +308,7 @@ impl ContainerRules {
     fn turn_off(&mut self) {
         self.set_route_localnet(false);
         match policy_tables::remove() {
-            Ok(()) => self.records.set_on(false),
+            Ok(()) => self.records.set_policy_on(false),
             Err(error) => tracing::warn!(%error, "cannot remove the rules of network policy"),
         }
         self.endpoints = None;
@@ -378,9 +386,9 @@ impl RuleSource for ContainerRules {
     fn compile(&mut self, has_bridge_netfilter: bool, lacks_rules: bool) -> Option<Ruleset> {
         self.compiler.names.handle_timeout(clock::now());
         let members = self.interfaces.values().map(|interface| &interface.member);
-        let (is_renamed, vacated) = self.compiler.follow_names(members);
-        self.vacated.extend(vacated);
-        self.judge_other_links();
+        let (have_names_changed, lost_addresses) = self.compiler.follow_names(members);
+        self.lost_addresses.extend(lost_addresses);
+        self.classify_other_links();
         self.update_view();
 
         let mut inputs = Inputs {
@@ -392,7 +400,7 @@ impl RuleSource for ContainerRules {
                 member.published.clear();
             }
         }
-        if !lacks_rules && !is_renamed && self.inputs.as_ref() == Some(&inputs) {
+        if !lacks_rules && !have_names_changed && self.inputs.as_ref() == Some(&inputs) {
             return None;
         }
 
@@ -427,7 +435,7 @@ impl RuleSource for ContainerRules {
     }
 
     fn forbidden_connections(&self) -> Option<IsForbidden<'_>> {
-        Some(self.judge_connections())
+        Some(self.forbidden_connection_test())
     }
 
     fn isolated_addresses(&self) -> BTreeSet<Ipv4Addr> {
@@ -438,8 +446,8 @@ impl RuleSource for ContainerRules {
             .collect()
     }
 
-    fn take_vacated(&mut self) -> BTreeSet<Ipv4Addr> {
-        std::mem::take(&mut self.vacated)
+    fn take_lost_addresses(&mut self) -> BTreeSet<Ipv4Addr> {
+        std::mem::take(&mut self.lost_addresses)
     }
 
     fn ipv6_prefix(&self) -> Option<Ipv6Prefix> {

@@ -15,14 +15,16 @@ use crate::base::sync::locked;
 use crate::dns::{Release, Screen};
 use crate::policy::enforcer::RuleSource as _;
 
-/// The most responses that wait for the kernel, and that one turn of the enforcer handles.
+/// The most DNS responses that can be queued until their addresses are in nftables.
 const WAITING_MAX: usize = 1024;
+/// The most DNS responses that are handled each time the enforcer is locked.
 const BATCH_MAX: usize = 64;
 
-/// A DNS response that is held back until the kernel allows its addresses.
+/// A DNS response that is delayed until its addresses are in the client's nftables sets.
 struct HeldResponse {
     client: IpAddr,
     resolved: Resolved,
+    /// Sends the response if it is called with `true`, and SERVFAIL otherwise.
     release: Release,
 }
 
@@ -31,7 +33,7 @@ pub(super) struct DnsScreen {
     view: watch::Receiver<Arc<View>>,
     families: IpFamilies,
     responses: mpsc::Sender<HeldResponse>,
-    /// The other end of `responses`, until the task takes it.
+    /// The receiver of `responses`, until [`ContainerPolicy::learn`] takes it.
     waiting: Mutex<Option<mpsc::Receiver<HeldResponse>>>,
 }
 
@@ -89,7 +91,8 @@ impl Screen for DnsScreen {
 }
 
 impl ContainerPolicy {
-    /// Writes the addresses of waiting responses to the kernel, and releases the responses.
+    /// Adds the addresses of queued DNS responses to the nftables sets, and then lets the DNS server send the
+    /// responses.
     pub(super) async fn learn(self: Arc<Self>) {
         let Some(mut waiting) = locked(&self.screen.waiting).take() else {
             return;

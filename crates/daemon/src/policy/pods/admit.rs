@@ -18,6 +18,7 @@ use crate::policy::enforcer::{Enforcer, RuleSource as _};
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_PERIOD: Duration = Duration::from_millis(25);
 
+/// The result of one attempt to load a new pod's rules. After `TooEarly`, the attempt is repeated.
 enum Attempt {
     Loaded { is_isolated: bool },
     TooEarly(&'static str),
@@ -44,14 +45,15 @@ impl Admission for Policies {
 
             let deadline = clock::now() + ADMISSION_TIMEOUT;
             loop {
-                // This is read before the turn takes the changes, so those are at least as new.
+                // The state of the watches is read before the enforcer empties the inbox. So if they are up to date
+                // here, the changes that the enforcer applies are too.
                 let is_live = self.service.inbox().is_live(clock::now());
                 let id = id.to_string();
                 let own = interface.clone();
-                let is_last = clock::now() >= deadline;
+                let is_last_attempt = clock::now() >= deadline;
                 let attempt = self
                     .service
-                    .turn(move |enforcer| attempt(enforcer, id, own, is_live, is_last))
+                    .turn(move |enforcer| attempt(enforcer, id, own, is_live, is_last_attempt))
                     .await;
                 self.service.wake();
 
@@ -59,7 +61,7 @@ impl Admission for Policies {
                     Attempt::Loaded { is_isolated: false } => return Ok(Vec::new()),
                     Attempt::Loaded { is_isolated: true } => break,
                     Attempt::Refused(why) => return Err(why),
-                    Attempt::TooEarly(why) if is_last => {
+                    Attempt::TooEarly(why) if is_last_attempt => {
                         return Err(why.to_owned());
                     }
                     Attempt::TooEarly(_) => self.source.hurry(),
@@ -87,17 +89,18 @@ fn attempt(
     id: String,
     interface: Interface,
     is_live: bool,
-    is_last: bool,
+    is_last_attempt: bool,
 ) -> Attempt {
     let name = interface
         .pod
         .as_ref()
         .filter(|_| enforcer.source.can_compile());
-    // A new pod must meet every policy that was created before it. One that has run here may go on with the known ones.
+    // Every policy that was created before a new pod must apply to it, so a new pod needs watches that are up to
+    // date. A pod that has already run on this node may continue with the policies that are known.
     match name.and_then(|name| enforcer.source.compiler.has_run(name)) {
         Some(has_run) if has_run || is_live => {}
         // The API server may reject the mirror of a static pod, which runs all the same.
-        None if is_live && is_last && name.is_some_and(PodName::is_static) => {}
+        None if is_live && is_last_attempt && name.is_some_and(PodName::is_static) => {}
         None if is_live => {
             return Attempt::TooEarly("the API server has no running pod of this name and UID");
         }
@@ -117,7 +120,8 @@ fn attempt(
         .get(&id)
         .is_none_or(|pod| !pod.isolation.is_empty());
     match &enforcer.status.error {
-        // Without its rules, any pod could pass the policies of others by forging its address.
+        // If the load failed, nothing checks the pod's source address. Even a pod that is not isolated could then
+        // evade the policies of other pods by forging its address.
         Some(error) if view.counts.policies > 0 => Attempt::Refused(error.clone()),
         _ if is_isolated && enforcer.status.lacks_bridge_netfilter => {
             Attempt::Refused(NO_BRIDGE_NETFILTER.to_owned())

@@ -10,23 +10,28 @@ use policy::{NodeAddresses, Pod};
 
 /// How long a watch that was interrupted is given to deliver what it missed.
 const CATCH_UP: Duration = Duration::from_millis(250);
-/// The server ends every watch from time to time. One that is back within this time counts as uninterrupted.
+/// The API server ends every watch from time to time. A watch that reconnects within this time counts as
+/// uninterrupted.
 const RENEWAL: Duration = Duration::from_millis(250);
 
 #[derive(Default)]
 pub(crate) struct Inbox {
+    /// The pods of this node.
     pub(crate) own_pods: Feed<PodObject>,
-    /// Filled only while the cluster has policies.
+    /// The pods of other nodes. They are watched only while the cluster has policies.
     pub(crate) other_pods: Feed<PodObject>,
     pub(crate) namespaces: Feed<NamespaceObject>,
     pub(crate) policies: Feed<PolicyObject>,
-    /// Whether the enforcer has pods of other nodes that no watch will remove.
+    /// Whether the enforcer must drop the pods of other nodes that it has, because no watch will report their
+    /// deletion.
     forgets_other_pods: bool,
     /// The pods of other nodes that were read one by one, before their list was complete.
     unwatched: Changes<PodObject>,
+    /// Whether pods have been read one by one, and must be dropped once the full list arrives.
     has_unwatched: bool,
     /// All Nodes, if they have changed.
     nodes: Option<BTreeMap<String, NodeAddresses>>,
+    /// Whether the Nodes have been delivered at least once.
     has_nodes: bool,
     /// Whether any mail has had [`Mail::is_listed`].
     was_listed: bool,
@@ -41,18 +46,19 @@ pub(crate) struct Feed<R: Resource> {
     live: Option<(Instant, Option<Instant>)>,
 }
 
-/// The changes of all kinds.
+/// One batch of changes from all watches, for the enforcer.
 #[derive(Default)]
 pub(crate) struct Mail {
     pub(crate) own_pods: Changes<PodObject>,
     pub(crate) other_pods: Changes<PodObject>,
-    /// Whether the pods of other nodes that earlier mail had are void.
+    /// Whether the enforcer must first drop all pods of other nodes that it got in earlier batches.
     pub(crate) forgets_other_pods: bool,
     pub(crate) nodes: Option<BTreeMap<String, NodeAddresses>>,
     pub(crate) namespaces: Changes<NamespaceObject>,
     pub(crate) policies: Changes<PolicyObject>,
-    /// Whether all that the rules need has been listed once. A cluster's first policy does not take that back: it isolates at
-    /// once, and admits the pods of other nodes when they have been listed.
+    /// Whether every kind of object that the rules need has been listed once. This stays true when the cluster gets
+    /// its first policy and the listing of other nodes' pods only begins: the policy isolates its pods at once, and
+    /// admits remote pods when they have been listed.
     pub(crate) is_listed: bool,
 }
 
@@ -88,6 +94,7 @@ impl<R: Resource> Feed<R> {
         has_changed
     }
 
+    /// Returns whether the watch is connected, or was disconnected less than [`RENEWAL`] ago.
     fn has_not_ended(&self, now: Instant) -> bool {
         self.live
             .is_some_and(|(_, until)| until.is_none_or(|until| now < until))
@@ -131,8 +138,8 @@ impl Inbox {
         self.has_nodes = true;
     }
 
-    /// Adds a pod of another node until those have been listed. No watch would report the loss of its address, so it has that
-    /// only for as long as its node says so.
+    /// Adds a single pod of another node while the full list is missing. No watch would report that the pod has lost
+    /// its address. So it is stored without one, and has an address only while its node confirms that.
     pub(crate) fn add_unwatched(&mut self, pod: Pod) {
         if !self.has_other_pods() {
             let key = pod.key().to_owned();
@@ -148,6 +155,7 @@ impl Inbox {
         self.forgets_other_pods = true;
     }
 
+    /// Returns whether the pods of other nodes have been listed.
     pub(crate) const fn has_other_pods(&self) -> bool {
         self.other_pods.count.is_some()
     }

@@ -1,4 +1,5 @@
-//! Asks other nodes which pods have the addresses that the API does not list, and answers them ([`policy::lookup`]).
+//! Asks other nodes which pods have the addresses that the API server does not list, and answers the same queries
+//! from other nodes ([`policy::lookup`]).
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
@@ -54,6 +55,7 @@ impl Policies {
         }
     }
 
+    /// Queries other nodes about the addresses of blocked connections, in rounds, for ever.
     pub(super) async fn look_up(self: Arc<Self>, driver: Handle) {
         loop {
             self.apply_answers().await;
@@ -65,13 +67,14 @@ impl Policies {
             let round = locked(&self.lookups).take_round(clock::now());
             let questions = by_owner(&driver, &round).await.into_iter();
             join_all(questions.map(|(peer, addresses)| self.ask(&driver, peer, addresses))).await;
-            // The next round goes on with the rest.
+            // After a timeout, the next round fetches the remaining pods.
             let _ = timeout(REPLY_TIMEOUT, self.fetch_missing(round)).await;
             sleep(ROUND_PAUSE).await;
         }
     }
 
-    /// After a cluster's first policy, listing all pods can take minutes. Meanwhile those that connect are read one by one.
+    /// Fetches the pods that other nodes have reported at these addresses from the API server, one by one. This
+    /// bridges the time after a cluster gets its first policy, when listing all pods can take minutes.
     async fn fetch_missing(&self, addresses: Vec<Ipv4Addr>) {
         if addresses.is_empty() || self.service.inbox().has_other_pods() {
             return;
@@ -99,6 +102,7 @@ impl Policies {
         self.source.find_pods(pod).await
     }
 
+    /// Asks one peer which pods have these addresses, and applies the reply.
     async fn ask(self: &Arc<Self>, driver: &Handle, peer: PeerName, addresses: Vec<Ipv4Addr>) {
         let asked_at = clock::now();
         let query = Query::Pods(addresses.clone());
@@ -122,7 +126,7 @@ impl Policies {
         self.apply_answers().await;
     }
 
-    /// Gives the enforcer the answers that still hold.
+    /// Passes the replies of other nodes that have not expired to the enforcer.
     async fn apply_answers(self: &Arc<Self>) {
         let this = Arc::clone(self);
         self.service

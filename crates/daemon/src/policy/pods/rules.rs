@@ -24,22 +24,25 @@ pub(super) struct View {
     pub(super) pods: BTreeMap<String, LocalPod>,
     /// The API server's objects of those pods.
     pub(super) objects: BTreeMap<String, Arc<policy::Pod>>,
+    /// The policies that cannot be enforced, each with the reason.
     pub(super) problems: BTreeMap<String, String>,
-    /// How many policies have become problems since the start.
+    /// How many times a policy has been added to `problems` since the daemon started.
     pub(super) problem_count: u64,
 }
 
 pub(super) struct PodRules {
     pub(super) compiler: Compiler,
     saved: Saved,
+    /// The interfaces of this node's pods, by endpoint id.
     interfaces: BTreeMap<String, Interface>,
     /// Whether the interfaces from before this daemon are known.
     has_adopted: bool,
+    /// See [`Mail::is_listed`].
     is_listed: bool,
     /// Whether the objects or the interfaces have changed since the last compilation.
     is_stale: bool,
-    /// The addresses that pods on other nodes have lost, until their connections are forgotten.
-    vacated: BTreeSet<Ipv4Addr>,
+    /// The addresses that pods on other nodes have lost, and whose conntrack entries are still to be deleted.
+    lost_addresses: BTreeSet<Ipv4Addr>,
     view: Arc<View>,
 }
 
@@ -52,7 +55,7 @@ impl PodRules {
             has_adopted: false,
             is_listed: false,
             is_stale: false,
-            vacated: BTreeSet::new(),
+            lost_addresses: BTreeSet::new(),
             view: Arc::default(),
         }
     }
@@ -62,7 +65,8 @@ impl PodRules {
         let saved = self.saved.read();
         let was_enforced = saved.is_some() || has_left_tables;
 
-        // A pod can change its own interface, so what was saved counts more than what is found.
+        // A pod can reconfigure its own interface, so the saved record takes precedence over the interface's current
+        // state.
         let mut pods = saved.unwrap_or_default();
         for (id, interface) in found {
             self.interfaces.insert(id.clone(), interface.clone());
@@ -104,7 +108,7 @@ impl PodRules {
         self.interfaces.keys()
     }
 
-    /// Adds an interface. Any other with its port or one of its addresses has ended.
+    /// Adds an interface, and removes any older interface that has the same bridge port or one of the same addresses.
     pub(super) fn add(&mut self, id: String, new: Interface) {
         let is_reused = |cidr: &wire::Ipv4Cidr| {
             new.addresses
@@ -152,7 +156,7 @@ impl PodRules {
             .map(|(id, pod)| (id.clone(), pod.interface.clone()))
             .collect();
         self.saved.write(&compiled.pods);
-        self.vacated.extend(compiled.vacated);
+        self.lost_addresses.extend(compiled.lost_addresses);
 
         let old = &self.view;
         let new_problems = compiled
@@ -259,8 +263,8 @@ impl RuleSource for PodRules {
             .collect()
     }
 
-    fn take_vacated(&mut self) -> BTreeSet<Ipv4Addr> {
-        std::mem::take(&mut self.vacated)
+    fn take_lost_addresses(&mut self) -> BTreeSet<Ipv4Addr> {
+        std::mem::take(&mut self.lost_addresses)
     }
 
     fn ipv6_prefix(&self) -> Option<Ipv6Prefix> {

@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 const FILE_NAME: &str = "weft.policy.json";
 const FILE_BYTES_MAX: usize = 8 << 20;
 const VERSION: u32 = 1;
-/// How many isolating policies of a pod and direction are saved. They only serve the log.
+/// How many isolating policies are saved for each pod and direction. Their names are used only in log messages.
 const POLICIES_MAX: usize = 8;
 
 pub(super) struct Saved {
@@ -61,7 +61,7 @@ impl Saved {
             .collect()
     }
 
-    /// Saves the pods. If that fails, the old file is removed, because it may call an isolated pod open.
+    /// Saves the pods. If that fails, the old file is removed, because it may list a pod as not isolated that now is.
     pub(super) fn write(&mut self, pods: &BTreeMap<String, LocalPod>) {
         if self.written.as_ref() == Some(pods) {
             return;
@@ -84,7 +84,7 @@ impl Saved {
     }
 
     pub(super) fn remove(&self) {
-        // There may be none.
+        // The file may not exist.
         let _ = std::fs::remove_file(&self.path);
     }
 }

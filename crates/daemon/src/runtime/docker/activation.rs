@@ -27,6 +27,7 @@ struct ServiceCache {
     file: Option<(u64, i64)>,
     /// The service that a connection would start.
     service: Option<String>,
+    /// When systemd last reported that the service is not stopped.
     running_at: Option<Instant>,
 }
 
@@ -57,6 +58,7 @@ impl EngineSocket {
         UnixStream::connect(&self.path).await
     }
 
+    /// Returns the name of the systemd service behind the socket, if that service is stopped. Blocks.
     fn stopped_service(&self) -> io::Result<Option<String>> {
         let mut cache = self.cache.lock().unwrap_or_else(PoisonError::into_inner);
         let metadata = std::fs::metadata(&self.path)?;

@@ -9,7 +9,9 @@ use crate::host::{BridgeSource, HostBridges};
 /// Docker's bridges with custom names. The Engine is asked again only when a bridge has appeared on the host or gone.
 pub(super) struct Bridges {
     docker: Docker,
+    /// The host's bridges at the time of the last successful request to the Engine.
     seen: Option<HostBridges>,
+    /// The interface names that the Engine reported then.
     named: BTreeSet<String>,
 }
 

@@ -46,6 +46,7 @@ pub(crate) struct Docker {
     /// Whether a call may start a socket-activated Engine that systemd has stopped.
     may_activate: bool,
     tasks: Tasks,
+    /// `None` until an API version has been negotiated.
     known: Arc<Mutex<Option<EngineInfo>>>,
 }
 
@@ -110,6 +111,7 @@ impl From<serde_json::Error> for DockerError {
     }
 }
 
+/// The response to `GET /version`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Versions {
@@ -117,6 +119,7 @@ struct Versions {
     api_version: String,
 }
 
+/// The response to `GET /info`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Info {
@@ -131,10 +134,10 @@ struct ImagePlatform {
     architecture: String,
 }
 
-/// A container in a list.
+/// An entry in the response to `GET /containers/json`.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-pub(crate) struct Listed {
+pub(crate) struct ListEntry {
     pub(crate) id: String,
     #[serde(default)]
     pub(crate) state: String,
@@ -185,7 +188,8 @@ impl Docker {
         })
     }
 
-    /// Returns a client for requests on behalf of a Docker client, which start a socket-activated Engine as its own would.
+    /// Returns a client for requests that the proxy makes on behalf of a Docker client. They start a socket-activated
+    /// Engine, as a direct request from that Docker client would.
     pub(crate) fn activating(&self) -> Self {
         Self {
             may_activate: true,
@@ -206,7 +210,8 @@ impl Docker {
         Ok(container)
     }
 
-    /// Returns whether a container's Compose labels are those of its image, which was committed from a service's container.
+    /// Returns whether a container has merely inherited its Compose labels from its image. That happens if the image
+    /// was made with `docker commit` from the container of a Compose service.
     pub(crate) async fn has_inherited_service(
         &self,
         image: &str,
@@ -235,7 +240,8 @@ impl Docker {
         self.inspect_image(image, "").await
     }
 
-    /// Like [`describe_image`](Self::describe_image), for one of the platforms that a name has in containerd's image store.
+    /// Like [`describe_image`](Self::describe_image), for one of the platforms that a name has in containerd's image
+    /// store.
     pub(crate) async fn describe_image_for(
         &self,
         image: &str,
@@ -247,7 +253,8 @@ impl Docker {
             return self.inspect_image(image, &format!("?{query}")).await;
         }
 
-        // The classic store has one platform for each name, and the Engine itself reports another one.
+        // An older Engine cannot inspect an image for a given platform. With the classic image store that does no
+        // harm: a name has only one platform there, and the Engine itself reports a mismatch.
         let described = self.describe_image(image).await?;
         let architecture = serde_json::from_slice::<ImagePlatform>(&described)?.architecture;
         if !platform.has_architecture(&architecture) && self.has_containerd_store().await? {
@@ -379,21 +386,22 @@ impl Docker {
 
     /// Returns the ids of the running containers.
     pub(crate) async fn running(&self) -> Result<BTreeSet<String>, DockerError> {
-        let listed: Vec<Listed> = self.list("containers/json").await?;
+        let listed: Vec<ListEntry> = self.list("containers/json").await?;
         Ok(listed.into_iter().map(|container| container.id).collect())
     }
 
     /// Lists all containers, including stopped ones.
-    pub(crate) async fn all_containers(&self) -> Result<Vec<Listed>, DockerError> {
+    pub(crate) async fn all_containers(&self) -> Result<Vec<ListEntry>, DockerError> {
         self.list("containers/json?all=1").await
     }
 
-    /// Returns the list entry of the container with this name. Unlike an inspection, it does not wait for a start to complete.
-    pub(crate) async fn listed_as(&self, name: &str) -> Result<Option<Listed>, DockerError> {
+    /// Finds the container with this name in the list of containers. Unlike an inspection, this does not block while
+    /// the container is starting.
+    pub(crate) async fn find_by_name(&self, name: &str) -> Result<Option<ListEntry>, DockerError> {
         // The filter is a regular expression, and a name has no other special character than the dot.
         let filters = serde_json::json!({ "name": [format!("^/?{name}$")] }).to_string();
         let query = api::client::encode_form([("all", "1"), ("filters", &filters)]);
-        let listed: Vec<Listed> = self.list(&format!("containers/json?{query}")).await?;
+        let listed: Vec<ListEntry> = self.list(&format!("containers/json?{query}")).await?;
 
         let path = format!("/{name}");
         Ok(listed
@@ -528,6 +536,7 @@ impl Docker {
         Ok(engine_version)
     }
 
+    /// Sends a request without a body, and reads the response.
     async fn fetch(&self, method: Method, path: &str) -> Result<(u16, Bytes), DockerError> {
         self.send(method, path, Vec::new()).await
     }
@@ -590,6 +599,7 @@ impl Docker {
         answer.map_err(|error| self.unreachable(error.to_string()))
     }
 
+    /// Sends one HTTP request on a new connection. Returns the same as `open`.
     async fn exchange<S>(
         &self,
         stream: S,

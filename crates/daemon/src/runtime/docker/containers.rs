@@ -29,7 +29,8 @@ pub(super) struct Containers {
 }
 
 impl Containers {
-    /// Returns the DNS names of a container's endpoint in a Docker network, or else of the interface that Weft attaches.
+    /// Returns the DNS names of a container's endpoint in a Docker network, or else of the interface that Weft
+    /// attaches.
     pub(super) fn names(&self, container: &Described, endpoint: Option<&Endpoint>) -> OwnNames {
         let domain = &self.domain;
         let naming = self.naming.as_ref();
@@ -39,13 +40,15 @@ impl Containers {
             None => container.interface_names(domain, naming),
         };
 
-        // The interface that Weft attaches stands for the container in all its other networks.
+        // The interface that Weft attaches belongs to no Docker network, so it gets the aliases that the container has
+        // in all its Docker networks.
         let endpoints = endpoint.map_or(&container.endpoints[..], std::slice::from_ref);
         let mut in_project = container.project_names(endpoints, domain);
         in_project.retain(|name| !hostnames.contains(name));
         hostnames.extend(in_project);
 
-        // Withheld names count only on an address that has another name, so a hook keeps its random one.
+        // The container of a Compose hook keeps only the name that is made from its random container name. It needs
+        // one name, because network policy applies the `withheld` names only to an address that also has another.
         if let Some(service) = container.service.as_ref().filter(|_| container.is_hook) {
             hostnames = vec![service.qualify(&container.name, domain)];
         }

@@ -10,14 +10,17 @@ use crate::base::clock;
 use crate::base::sync::locked;
 
 /// How long the Engine may be unreachable, as during its restart, before that is reported.
-const AWAY_TIME_MAX: Duration = Duration::from_secs(15);
+const UNREACHABLE_TIME_MAX: Duration = Duration::from_secs(15);
 
+/// The current problems of the Engine and of Compose projects, for the status report.
 #[derive(Default)]
 pub(super) struct Troubles {
-    /// Since when the Engine has not answered. It is `None` on a host where it never has.
+    /// Since when the Engine has been unreachable. It stays `None` on a host where the Engine has never answered.
     engine_away_since: Mutex<Option<Instant>>,
-    /// The condition of each misplaced container, and whether Weft has stopped that container.
+    /// The Compose containers that contradict `--compose-projects`, by id: the condition of each, and whether Weft has
+    /// stopped the container.
     pub(super) misplaced: Mutex<BTreeMap<String, (Condition, bool)>>,
+    /// One condition for each short DNS name that containers of several Compose projects have.
     pub(super) ambiguous_names: Mutex<Vec<Condition>>,
 }
 
@@ -29,7 +32,7 @@ impl Troubles {
 
     pub(super) fn conditions(&self) -> Vec<Condition> {
         let is_down = locked(&self.engine_away_since)
-            .is_some_and(|since| clock::now() > since + AWAY_TIME_MAX);
+            .is_some_and(|since| clock::now() > since + UNREACHABLE_TIME_MAX);
         let down = is_down.then(|| {
             Condition::new(
                 Kind::DockerEngineDown,

@@ -30,7 +30,7 @@ use crate::base::store::StoreError;
 use crate::base::task::Task;
 use crate::http::listen::{self, Listener};
 use crate::runtime::context as runtime;
-use crate::runtime::docker::plugin_config::Offer;
+use crate::runtime::docker::plugin_config::DriverSetup;
 pub(super) use default_network::DefaultNetwork;
 pub(super) use drivers::Plugin;
 use drivers::{CallError, NETWORKS};
@@ -50,14 +50,14 @@ enum Kind {
 /// The drivers with their sockets, which do not serve yet.
 pub(super) struct Bound {
     sockets: Vec<(Listener, Kind)>,
-    offer: Arc<Offer>,
+    setup: Arc<DriverSetup>,
     pub(super) default_network: Arc<DefaultNetwork>,
 }
 
 impl Bound {
-    /// Binds the sockets that the options of `offer` name.
-    pub(super) async fn new(offer: Offer) -> anyhow::Result<Self> {
-        let options = &offer.options;
+    /// Binds the sockets of the configured drivers.
+    pub(super) async fn new(setup: DriverSetup) -> anyhow::Result<Self> {
+        let options = &setup.options;
         let mut sockets = Vec::new();
         let wanted = [
             (&options.mesh_socket, Kind::Mesh),
@@ -69,17 +69,17 @@ impl Bound {
             }
         }
 
-        let offer = Arc::new(offer);
+        let setup = Arc::new(setup);
         Ok(Self {
             sockets,
-            default_network: Arc::new(DefaultNetwork::new(Arc::clone(&offer))),
-            offer,
+            default_network: Arc::new(DefaultNetwork::new(Arc::clone(&setup))),
+            setup,
         })
     }
 
     /// Returns the drivers' configuration.
-    pub(super) fn offer(&self) -> Arc<Offer> {
-        Arc::clone(&self.offer)
+    pub(super) fn setup(&self) -> Arc<DriverSetup> {
+        Arc::clone(&self.setup)
     }
 
     /// Starts serving requests, for as long as the tasks in `kept` live. Returns the plugin if it may call the Engine.
@@ -95,7 +95,7 @@ impl Bound {
             pools: Mutex::default(),
             pass_wanted: tokio::sync::Notify::new(),
             tasks: tasks.clone(),
-            offer: self.offer,
+            setup: self.setup,
             networks: Mutex::new(store.get(NETWORKS)?.unwrap_or_default()),
             policies: Mutex::new(store.get(network_policies::RECORD)?.unwrap_or_default()),
             is_engine_serving: false.into(),
@@ -119,7 +119,7 @@ impl Bound {
         }
 
         // A managed plugin has no access to the Engine's API.
-        Ok((!plugin.offer.options.is_managed).then_some(plugin))
+        Ok((!plugin.setup.options.is_managed).then_some(plugin))
     }
 }
 
@@ -148,8 +148,8 @@ pub fn remove_stale(sockets: &[PathBuf]) {
     }
 }
 
-/// Closes each connection after its response, so that Docker Engine keeps no idle one on which its next call could fail during a
-/// handover.
+/// Closes each connection after its response, so that Docker Engine keeps no idle one on which its next call could
+/// fail during a handover.
 async fn close_connection(response: Response) -> impl IntoResponse {
     ([(header::CONNECTION, "close")], response)
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// Longer than any upgrade of the Engine.
+/// How long the addresses are kept. This is longer than any upgrade of the Engine takes.
 const OUTAGE_MAX: Duration = Duration::from_secs(3600);
 
 /// Whether the Engine answers.
@@ -11,16 +11,16 @@ pub(super) enum Outage {
     #[default]
     None,
     Since(Instant),
-    /// It has outlasted [`OUTAGE_MAX`].
+    /// The outage has lasted longer than [`OUTAGE_MAX`].
     Lasting,
 }
 
 /// What becomes of the Engine's containers.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Consequence {
-    /// They keep their addresses.
+    /// The containers keep their addresses.
     Suspend,
-    /// They count as stopped, unless they still have an interface.
+    /// The containers count as stopped, unless they still have an interface.
     Release,
 }
 

@@ -13,7 +13,7 @@ pub(crate) const MULTICAST: &str = "works.weave.multicast";
 
 /// The drivers that are offered to Docker Engine, with their settings.
 #[derive(Debug)]
-pub(crate) struct Offer {
+pub(crate) struct DriverSetup {
     pub(crate) docker: Docker,
     pub(crate) options: PluginOptions,
     /// The subnet of networks that specify none; `None` if IPAM is off.
@@ -22,11 +22,11 @@ pub(crate) struct Offer {
     pub(crate) range: Option<Ipv4Cidr>,
     /// The DNS domain, without the final dot; empty with `--no-dns`.
     pub(crate) domain: String,
-    /// The networks of other drivers that have options of network policy.
+    /// One health condition for each network of another driver that has policy options, which have no effect there.
     pub(super) ignored_options: std::sync::Mutex<Vec<report::health::Condition>>,
 }
 
-impl Offer {
+impl DriverSetup {
     /// Returns the name of the local-scope driver, which Docker Engine takes from the socket's file name.
     pub(crate) fn mesh_driver(&self) -> Option<String> {
         self.options.mesh_socket.as_deref().map(driver_of)
@@ -65,6 +65,7 @@ impl Offer {
     }
 }
 
+/// Returns the driver name that Docker Engine derives from a socket's path.
 fn driver_of(socket: &Path) -> String {
     let name = socket.file_stem().unwrap_or_default();
     name.to_string_lossy().into_owned()

@@ -31,8 +31,8 @@ fn labels_of(container: &Container) -> Keys {
         .collect()
 }
 
-/// Returns what a container asks of network policy for the interface that Weft attaches. Labels count only if the proxy has
-/// created the container, because then they are not its image's.
+/// Returns the network policy settings for the interface that Weft attaches to a container. Labels count only if the
+/// proxy has created the container, because the proxy masks the policy labels of the image.
 pub(super) async fn confinement(
     docker: &Docker,
     container: &Container,
@@ -40,7 +40,8 @@ pub(super) async fn confinement(
     let mut keys = labels_of(container);
     keys.retain(|_, _| container.is_from_proxy);
 
-    // The proxy of an earlier release has let the image's labels through.
+    // The proxy of an earlier release did not mask the image's labels. An image must not weaken the policy, so these
+    // keys are dropped if the image sets them.
     let weakening = [UNBOUND, OTHER_NETWORKS];
     if weakening.iter().any(|key| keys.contains_key(*key)) {
         let image = docker::rewrite::Image::parse(&docker.describe_image(&container.image).await?)?;
@@ -84,7 +85,7 @@ async fn ports_in_place_of_bridge(
         .collect())
 }
 
-/// Converts a binding. One that names no address of the host gets the default, if there is one.
+/// Converts Docker's port binding to a published port. A binding without a host address gets `default_address`.
 pub(super) fn published(binding: Binding, default_address: Option<IpAddr>) -> PublishedPort {
     let (first, last) = binding.host_ports;
     PublishedPort {
@@ -110,13 +111,15 @@ impl Findings {
         locked(&self.0).remove(id);
     }
 
-    /// Forgets the containers that are not running. A check can end after its container.
+    /// Forgets the containers that are not running. A check can finish, and record a result, after its container has
+    /// exited.
     pub(super) fn retain(&self, is_running: impl Fn(&String) -> bool) {
         locked(&self.0).retain(|id, _| is_running(id));
     }
 
-    /// Checks a running container, whose addresses on Weft's Docker networks are `own`. `needs_own_dns` gets the network
-    /// and the options of such an endpoint.
+    /// Records the policy problems of a running container. `own` has its addresses on Weft's Docker networks.
+    /// `needs_own_dns` is called with the network id and the options of each of those endpoints, and returns whether
+    /// the endpoint must use Weft's DNS server.
     pub(super) async fn check(
         &self,
         container: &Container,
@@ -141,7 +144,7 @@ impl Findings {
             );
         }
 
-        let mut is_screened = false;
+        let mut restricts_dns = false;
         for endpoint in &container.endpoints {
             let mut keys = endpoint.options.clone().unwrap_or_default();
             keys.retain(|key, _| resembles_key(key));
@@ -150,13 +153,13 @@ impl Findings {
                 .parse()
                 .is_ok_and(|address| own.contains(&address))
             {
-                is_screened |= needs_own_dns(&endpoint.network, keys);
+                restricts_dns |= needs_own_dns(&endpoint.network, keys);
             } else {
                 report_ignored("an option of a network that is not Weft's", &keys);
             }
         }
 
-        if is_screened && uses_other_resolver(container, dns).await {
+        if restricts_dns && uses_other_resolver(container, dns).await {
             let what = format!(
                 "the container {name} has egress rules, but Docker sends its DNS queries to another server than Weft's"
             );
@@ -171,7 +174,9 @@ impl Findings {
     }
 }
 
-/// Docker's embedded resolver asks a server on the host's loopback interface from outside the container, where no rule applies.
+/// Returns whether a container's DNS queries go to another server than Weft's. That can bypass its rules: Docker's
+/// embedded resolver queries a server on the host's loopback interface from outside the container, where no rule
+/// applies.
 async fn uses_other_resolver(container: &Container, dns: Option<&Dns>) -> bool {
     let own = dns.map(Dns::addresses).unwrap_or_default();
     let is_own = |text: &str| own.iter().any(|server| text.parse() == Ok(server.ip()));
@@ -179,7 +184,8 @@ async fn uses_other_resolver(container: &Container, dns: Option<&Dns>) -> bool {
         return !container.dns_servers.iter().all(|server| is_own(server));
     }
 
-    // Docker Engine may have a default of its own, which versions from 26 on name in a comment. Earlier ones do not say.
+    // Docker Engine may have default DNS servers of its own. Versions from 26 on name them in a comment in the
+    // container's `resolv.conf`; earlier versions do not reveal them.
     let path = std::path::PathBuf::from(&container.resolv_conf_path);
     let text =
         task::run_blocking(move || linux::system::file::read(&path, RESOLV_CONF_BYTES_MAX)).await;

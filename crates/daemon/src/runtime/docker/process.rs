@@ -21,7 +21,8 @@ pub(super) async fn visible_pid(container: &Container) -> Option<u32> {
     let pid = container.pid?;
     let id = container.id.clone();
 
-    // A rootless container may have no control group. Its `/etc/hostname` comes from a directory that is named by an id.
+    // A rootless container may have no control group. Its `/etc/hostname` comes from a directory that is named by an
+    // id.
     let directory = Path::new(&container.hostname_path)
         .parent()
         .and_then(Path::file_name);
@@ -33,7 +34,7 @@ pub(super) async fn visible_pid(container: &Container) -> Option<u32> {
     task::run_blocking(is_inside).await.then_some(pid)
 }
 
-/// Returns whether a container has not got past the wait program yet.
+/// Returns whether a container is still in the wait program, so that its own command has not started yet.
 pub(super) fn is_waiting(pid: u32) -> bool {
     let position = |pid| {
         read_text(pid, "cmdline")

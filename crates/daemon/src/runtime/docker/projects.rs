@@ -1,5 +1,6 @@
-//! The running containers of Compose projects: their scope in DNS, those on the wrong host, and names that two projects share
-//! (docs/internals/compose.md). `proxy::compose` has what happens when one is created.
+//! The running containers of Compose projects: their scope in DNS, containers on the wrong host, and names that two
+//! projects share (docs/internals/compose.md). `proxy::compose` handles the creation of such containers. A project is
+//! "listed" if the setting `--compose-projects` (the "listing") names it, which makes it span hosts.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
@@ -35,11 +36,14 @@ const WHOLE_SECONDS_CHARS: usize = 19;
 /// The shortest interval between two searches for ambiguous names.
 const SEARCH_PAUSE: Duration = Duration::from_secs(2);
 
-/// Since when a listed project's other services belong elsewhere. The times are in RFC 3339.
+/// When a project and its services entered or left `--compose-projects`. A container that is on the wrong host is
+/// stopped only if it was created after that. The times are in RFC 3339.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct ListingTimes {
+    /// When the project first appeared in the setting.
     listed_at: String,
-    /// Each service that this host has listed since then, with the time of its removal from the list, if it was removed.
+    /// Each service that this host has listed since then, with the time of its removal from the list, if it was
+    /// removed.
     services: BTreeMap<String, Option<String>>,
 }
 
@@ -47,6 +51,7 @@ struct ListingTimes {
 pub(super) struct Projects {
     pub(super) listing: Listing,
     pub(super) peers: Arc<Responder>,
+    /// The times of each listed project, by its name.
     times: BTreeMap<String, ListingTimes>,
     docker: Docker,
     dns: Option<Dns>,
@@ -73,8 +78,8 @@ impl Projects {
         })
     }
 
-    /// Makes the DNS server answer a container of a listed project within that project. Its queries come from its address in any of
-    /// its Docker networks.
+    /// Makes the DNS server resolve a container's queries within its Compose project, if that project is listed. The
+    /// queries can come from the container's address in any of its Docker networks, so each address gets that scope.
     pub(super) async fn enter_project(&self, container: &Container) -> Result<(), DockerError> {
         let (Some(service), Some(dns)) = (container.listed_service(), &self.dns) else {
             return Ok(());
@@ -107,7 +112,8 @@ impl Projects {
         Ok(())
     }
 
-    /// Returns one of a container's links, if all its networks are internal. It then has no route to the DNS server.
+    /// Returns one of a container's links if all its Docker networks are internal. Such a container has no route to
+    /// Weft's DNS server until one is added on that link.
     async fn internal_link(
         &self,
         container: &Container,
@@ -116,7 +122,7 @@ impl Projects {
         for endpoint in container
             .endpoints
             .iter()
-            .filter(|_| container.joins_beside())
+            .filter(|_| container.keeps_own_networks())
         {
             let Ok(address) = endpoint.address.parse() else {
                 continue;
@@ -136,7 +142,8 @@ impl Projects {
         Ok(link)
     }
 
-    /// Reports a container that does not fit the listing, and stops a new one that belongs on another host. Returns whether it has.
+    /// Reports a container that contradicts `--compose-projects`, and stops a new container whose service belongs on
+    /// another host. Returns whether the container was stopped.
     pub(super) async fn check_placement(&self, container: &Container) -> Result<bool, DockerError> {
         let Some(service) = &container.service else {
             return Ok(false);
@@ -169,6 +176,7 @@ impl Projects {
         Ok(is_stopped)
     }
 
+    /// Returns whether a container was created after `--compose-projects` began to exclude its service from this host.
     fn is_newer_than_listing(&self, container: &Container, service: &Service) -> bool {
         let Some(times) = self.times.get(&service.project) else {
             return false;
@@ -178,7 +186,8 @@ impl Projects {
         container.created.get(..WHOLE_SECONDS_CHARS) > since.get(..WHOLE_SECONDS_CHARS)
     }
 
-    /// Forgets a container that has exited. One that Weft has stopped is reported until it `is_removed`.
+    /// Forgets a container that has exited. If Weft has stopped the container, its health condition stays until the
+    /// container is removed (`is_removed`).
     pub(super) fn forget(&self, id: &str, is_removed: bool) {
         self.peers.containers.forget(id);
         let mut misplaced = locked(&self.troubles.misplaced);
@@ -251,6 +260,8 @@ fn record_listing(listing: &Listing, store: &Store) -> BTreeMap<String, ListingT
     current
 }
 
+/// Returns a condition for each short name that a local container shares with a container of another project. `local`
+/// maps the ids of this host's containers to their projects.
 fn find_ambiguous(names: &NamesSnapshot, local: &BTreeMap<String, String>) -> Vec<Condition> {
     let entries = names.entries();
     let suffix = format!(".{}", names.domain().folded());
@@ -285,7 +296,7 @@ struct InternalLink {
 }
 
 impl InternalLink {
-    /// Adds a route for one of the host's addresses. Blocks.
+    /// Adds a route to `server`, an address of the host, in the network namespace of process `pid`. Blocks.
     fn add_route(self, pid: u32, server: IpAddr) -> anyhow::Result<()> {
         let Some(destination) = Cidr::new(server, 32).filter(|_| server.is_ipv4()) else {
             return Ok(());

@@ -32,7 +32,7 @@ use changes::Changes;
 use compose::Compose;
 use joins::Joins;
 use listen::Sockets;
-use wait_program::Foreign;
+use wait_program::WeaveNetPrograms;
 pub(crate) use wait_program::{FOREIGN_DIRECTORIES, WaitPrograms};
 pub use wait_program::{install_program, is_program_directory};
 
@@ -87,7 +87,7 @@ impl Bound {
 
         let is_first_start = !programs.exist();
         programs.install(options.multicast_route)?;
-        let foreign = Arc::new(Foreign {
+        let foreign = Arc::new(WeaveNetPrograms {
             directories: store.get(FOREIGN_DIRECTORIES)?.unwrap_or_default(),
             multicast_route: options.multicast_route,
         });
@@ -119,7 +119,7 @@ impl Bound {
             foreign,
             is_first_start,
         };
-        proxy.follow_permissions();
+        proxy.sync_permissions();
 
         kept.extend(
             sockets
@@ -138,18 +138,20 @@ impl Bound {
 /// A running proxy, as reconciliation drives it.
 pub(super) struct Proxy {
     joins: Joins,
+    /// The paths of the proxy's Unix sockets.
     sockets: Vec<PathBuf>,
     /// The Engine's Unix socket.
     engine: Option<PathBuf>,
     programs: Arc<WaitPrograms>,
-    foreign: Arc<Foreign>,
+    foreign: Arc<WeaveNetPrograms>,
     /// Whether no proxy has run since the last reset, which removed the interfaces of all containers.
     pub(super) is_first_start: bool,
 }
 
 impl Proxy {
-    /// Applies the owner and mode of the Engine's socket. The Engine may have started after this daemon.
-    pub(super) fn follow_permissions(&self) {
+    /// Gives the proxy's sockets the owner and mode of the Engine's socket. This is repeated whenever Weft connects to
+    /// the Engine, which may have started after this daemon.
+    pub(super) fn sync_permissions(&self) {
         self.programs.admit(self.engine.as_deref());
         for socket in &self.sockets {
             if let Err(error) = listen::copy_permissions(socket, self.engine.as_deref()) {
@@ -167,6 +169,6 @@ impl Proxy {
     /// Handles the exit or removal of a container.
     pub(super) fn forget(&self, id: &str) {
         self.joins.forget(id);
-        self.foreign.put_back();
+        self.foreign.reinstall_missing();
     }
 }

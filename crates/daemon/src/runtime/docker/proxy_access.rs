@@ -1,7 +1,7 @@
 //! Access control for the proxy's TCP ports.
 //!
-//! Unless flags decide, the ports use TLS as Docker Engine does. They are closed while that is unknown, because any
-//! client that reaches the Engine through them is root on this host.
+//! Unless flags configure TLS, the ports copy Docker Engine's TLS settings. They are closed while those settings are
+//! unknown, because any client that reaches the Engine through them is root on this host.
 
 mod engine_tls;
 mod tls;
@@ -32,6 +32,7 @@ const EXIT_CHECK_PERIOD: Duration = Duration::from_millis(100);
 pub(crate) enum Access {
     /// Nothing is served, for this reason.
     Closed(String),
+    /// Any client is served, without TLS.
     Plain,
     Tls {
         acceptor: TlsAcceptor,
@@ -40,7 +41,7 @@ pub(crate) enum Access {
 }
 
 /// Keeps the access policy equal to that of Docker Engine.
-pub(crate) struct Follower {
+pub(crate) struct AccessTracker {
     current: watch::Sender<Access>,
     /// The Engine's Unix socket; `None` if it is reached by TCP.
     socket: Option<EngineSocket>,
@@ -73,7 +74,7 @@ impl Access {
     }
 }
 
-impl Follower {
+impl AccessTracker {
     /// Determines the initial policy. Fails only if files that the user named cannot be used.
     pub(crate) async fn new(tls: &ProxyTls, socket: Option<EngineSocket>) -> anyhow::Result<Self> {
         let (access, engine) = match tls {
@@ -111,7 +112,7 @@ impl Follower {
             tokio::time::sleep(RETRY_PAUSE).await;
             let (access, engine) = inspect(self.socket.clone()).await;
             self.engine = engine;
-            // Each update closes the connections of clients.
+            // Each update closes the connections of clients, so an unchanged `Plain` is not sent again.
             if !matches!(
                 (&*self.current.borrow(), &access),
                 (Access::Plain, Access::Plain)
@@ -129,6 +130,7 @@ fn has_ended(process: &OwnedFd) -> bool {
     ) == Ok(1)
 }
 
+/// Returns the access policy that matches Docker Engine's TLS settings, and a pidfd of the Engine's process.
 async fn inspect(socket: Option<EngineSocket>) -> (Access, Option<OwnedFd>) {
     let inspected = async {
         let engine = engine_tls::inspect(socket).await?;

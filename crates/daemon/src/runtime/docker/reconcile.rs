@@ -6,8 +6,8 @@
 //!   events ──────────────────────┘  └─► a pass over the networks (`libnetwork::networks`)
 //! ```
 //!
-//! An event only says what to inspect. Each pass works from the Engine's current description, so a missed event delays a
-//! change by at most one period.
+//! An event only says what to inspect. Each pass works from the Engine's current description, so a missed event delays
+//! a change by at most one period.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,11 +33,13 @@ use crate::dns::Dns;
 use crate::endpoint::{Endpoints, Refresh};
 use crate::runtime::context::Context;
 
-/// The interval between passes over everything. The first one after a subscription comes sooner, for what was in progress.
+/// The interval between full reconciliations of all containers and networks.
 const PERIOD: Duration = Duration::from_secs(30);
+/// The first such interval after subscribing to events. It is shorter, to catch operations that were in progress.
 const FIRST_PERIOD: Duration = Duration::from_secs(5);
-/// How soon after a container's exit the Engine is asked whether it still serves requests. During its shutdown it does not, but it
-/// keeps sending events until its slowest container has stopped, and that can outlast the grace period of the others' addresses.
+/// How soon after a container's exit Weft checks whether the Engine still serves requests. An Engine that is shutting
+/// down serves none, but keeps sending events until its slowest container has stopped. Without this check, the
+/// addresses of the containers that stopped first could reach the end of their grace period and be released.
 const SHUTDOWN_CHECK_DELAY: Duration = Duration::from_secs(10);
 /// The initial and maximum backoff before resubscribing to events. It is short, because containers may wait for Weft.
 const BACKOFF_MIN: Duration = Duration::from_millis(500);
@@ -56,8 +58,9 @@ pub(super) struct Reconciler {
     proxy: Option<Proxy>,
     plugin: Option<Arc<Plugin>>,
     tasks: Tasks,
-    /// The containers whose pass is in progress, each with the cause of the next one, if that is wanted.
+    /// The containers that are being reconciled, by id. The value is the cause of a further pass, if one is requested.
     passes: Mutex<BTreeMap<String, Option<Cause>>>,
+    /// Enforces [`INSPECTIONS_MAX`].
     inspections: Semaphore,
 }
 
@@ -68,8 +71,9 @@ enum Cause {
     Start,
 }
 
-/// The state of the task that follows the Engine.
-struct Following {
+/// The state of the task that watches the Engine's events.
+struct WatchState {
+    /// The ids of the containers that are known to run.
     running: BTreeSet<String>,
     outage: Outage,
     backoff: Duration,
@@ -111,7 +115,7 @@ impl Reconciler {
         let mut kept =
             Vec::from_iter(networks.map(|networks| tasks.keep("Docker networks", networks)));
         let own_containers = Arc::clone(&self.projects.peers.containers);
-        kept.push(tasks.keep("Docker events", Arc::new(self).follow(starting)));
+        kept.push(tasks.keep("Docker events", Arc::new(self).watch_engine(starting)));
 
         let (completed, completion) = oneshot::channel::<()>();
         kept.push(tasks.spawn("first Docker passes", async move {
@@ -128,12 +132,13 @@ impl Reconciler {
         kept
     }
 
-    async fn follow(self: Arc<Self>, starting: mpsc::Sender<()>) -> Result<(), Infallible> {
+    /// Watches the Engine's events for ever, and resubscribes with a backoff.
+    async fn watch_engine(self: Arc<Self>, starting: mpsc::Sender<()>) -> Result<(), Infallible> {
         let is_first_start = self
             .proxy
             .as_ref()
             .is_some_and(|proxy| proxy.is_first_start);
-        let mut state = Following {
+        let mut state = WatchState {
             running: BTreeSet::new(),
             outage: Outage::default(),
             backoff: BACKOFF_MIN,
@@ -146,7 +151,7 @@ impl Reconciler {
         };
 
         loop {
-            if let Err(error) = self.follow_subscription(&mut state).await {
+            if let Err(error) = self.run_subscription(&mut state).await {
                 tracing::debug!(%error, "cannot follow Docker's events");
                 state.backoff = state.backoff.mul_f32(1.5).min(BACKOFF_MAX);
             }
@@ -156,11 +161,8 @@ impl Reconciler {
         }
     }
 
-    /// Follows the Engine until it ends the stream of events.
-    async fn follow_subscription(
-        self: &Arc<Self>,
-        state: &mut Following,
-    ) -> Result<(), DockerError> {
+    /// Subscribes to the Engine's events, and handles them until the Engine ends the stream.
+    async fn run_subscription(self: &Arc<Self>, state: &mut WatchState) -> Result<(), DockerError> {
         let docker = &self.containers.docker;
         let events = docker.events().await?;
         // The list is taken after subscribing, so that no event falls between the two.
@@ -170,7 +172,7 @@ impl Reconciler {
         state.outage.end();
         self.containers.troubles.set_engine_away(false);
         if let Some(proxy) = &self.proxy {
-            proxy.follow_permissions();
+            proxy.sync_permissions();
         }
         self.endpoints.gc().running(DOCKER, running.clone()).await;
         self.handle_list(running, state).await;
@@ -178,7 +180,7 @@ impl Reconciler {
         if let Some(plugin) = &self.plugin {
             plugin.set_engine_serving(true);
         }
-        let outcome = self.follow_events(events, state).await;
+        let outcome = self.handle_events(events, state).await;
         if let Some(plugin) = &self.plugin {
             plugin.set_engine_serving(false);
         }
@@ -187,10 +189,10 @@ impl Reconciler {
     }
 
     /// Handles the events of a subscription, and lists the containers periodically.
-    async fn follow_events(
+    async fn handle_events(
         self: &Arc<Self>,
         mut events: Events,
-        state: &mut Following,
+        state: &mut WatchState,
     ) -> Result<(), DockerError> {
         let mut timer = tokio::time::interval(PERIOD);
         timer.reset_after(FIRST_PERIOD);
@@ -218,7 +220,8 @@ impl Reconciler {
         }
     }
 
-    /// Lists the running containers, and tells the garbage collector when the Engine stops answering and when it answers again.
+    /// Lists the running containers, and tells the garbage collector when the Engine stops answering and when it
+    /// answers again.
     async fn list_running(&self, outage: &mut Outage) -> Option<BTreeSet<String>> {
         let listed = self.containers.docker.running().await;
         match &listed {
@@ -235,6 +238,8 @@ impl Reconciler {
         listed.ok()
     }
 
+    /// Records a failure to reach the Engine, and tells the garbage collector whether to keep the containers'
+    /// addresses.
     async fn report_outage(&self, outage: &mut Outage) {
         match outage.record_failure(clock::now()) {
             Some(Consequence::Suspend) => self.endpoints.gc().away(DOCKER).await,
@@ -245,7 +250,9 @@ impl Reconciler {
         }
     }
 
-    async fn handle_list(self: &Arc<Self>, running: BTreeSet<String>, state: &mut Following) {
+    /// Handles a new list of the running containers: reports missed starts and exits, and schedules a pass for each
+    /// one.
+    async fn handle_list(self: &Arc<Self>, running: BTreeSet<String>, state: &mut WatchState) {
         for id in state.running.difference(&running) {
             self.report(id.clone(), LivenessEvent::Died).await;
         }
@@ -314,6 +321,7 @@ impl Reconciler {
         }
     }
 
+    /// Reports a container's start, exit or removal to the garbage collector, and drops the state of its last run.
     async fn report(self: &Arc<Self>, id: String, event: LivenessEvent) {
         self.containers.signals.forget(&id);
         if event != LivenessEvent::Started {
@@ -322,7 +330,7 @@ impl Reconciler {
             }
             self.containers.findings.forget(&id);
             self.projects.forget(&id, event == LivenessEvent::Destroyed);
-            // A pass in progress may still take it for running.
+            // A pass in progress may have seen the container running, so another pass must correct what it records.
             if self.passes().contains_key(&id) {
                 self.request_pass(id.clone(), Cause::Change, None);
             }
@@ -371,7 +379,8 @@ impl Reconciler {
         cause
     }
 
-    /// Inspects a container, and tells the directory and its Compose project. Returns `None` unless it runs.
+    /// Inspects a container, and records it in this host's container directory and in its Compose project. Returns
+    /// `None` unless the container runs.
     async fn inspect_running(&self, id: &str) -> Result<Option<Container>, DockerError> {
         let container = match self.containers.docker.inspect(id).await {
             Err(DockerError::NoSuchContainer(_)) => {
@@ -391,6 +400,7 @@ impl Reconciler {
         Ok(Some(container))
     }
 
+    /// Reconciles one container: its attachment, its DNS names and its health conditions.
     async fn pass(&self, id: &str, has_started: bool) -> Result<(), DockerError> {
         let permit = self.inspections.acquire().await;
         let Some(container) = self.inspect_running(id).await? else {
@@ -415,7 +425,8 @@ impl Reconciler {
         self.keep_ipv6_off(&container).await;
         let has_named_pair = self.name_pairs(&container).await;
         let pair_addresses = self.endpoints.pair_addresses(id);
-        // Under network policy, a pair has its user before the start.
+        // With network policy, the driver assigns a veth pair to its container before the start. `name_pairs` then
+        // does not report the pair as new, although its addresses are not announced yet.
         let has_new_pair = has_named_pair || has_started && !pair_addresses.is_empty();
 
         let needs_own_dns = |network: &str, keys| {
@@ -459,8 +470,8 @@ impl Reconciler {
         Ok(())
     }
 
-    /// Disables IPv6 in a container that has turned it off. A network driver is not told of that setting, and Docker Engine turns
-    /// IPv6 on again for the address that the driver gives.
+    /// Disables IPv6 in a container that has turned it off. A network driver is not told of that setting, and Docker
+    /// Engine turns IPv6 on again for the address that the driver gives.
     async fn keep_ipv6_off(&self, container: &Container) {
         let has_prefix = self.endpoints.families().configured.prefix().is_some();
         if !container.disables_all_ipv6 || !has_prefix || self.plugin.is_none() {
@@ -476,7 +487,8 @@ impl Reconciler {
         }
     }
 
-    /// Names a container's endpoints in Weft's Docker networks. Returns whether one of them is new.
+    /// Records the container and its DNS names for each of its veth pairs in Weft's Docker networks. Returns whether
+    /// one of the pairs is new.
     async fn name_pairs(&self, container: &Container) -> bool {
         let mut has_new = false;
         for endpoint in &container.endpoints {

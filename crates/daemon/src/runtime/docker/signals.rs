@@ -1,4 +1,5 @@
-//! The signals that running containers were sent. Docker's description of a container does not say that it is being stopped.
+//! The signals that running containers were sent. Docker's description of a container does not say that it is being
+//! stopped.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};

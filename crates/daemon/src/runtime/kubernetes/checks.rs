@@ -1,4 +1,5 @@
-//! Periodic checks of what surrounds the daemon: the ranges of Services, kube-proxy's settings, the node's CNI files, and its pods.
+//! Periodic checks of what surrounds the daemon: the ranges of Services, kube-proxy's settings, the node's CNI files,
+//! and its pods.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
@@ -24,8 +25,9 @@ use crate::base::{clock, task};
 use crate::endpoint::Endpoints;
 
 const WATCHING_PODS: &str = "watch the addresses of the pods";
-/// The interval between checks on the node, and the shortest one between requests for the ranges of Services.
+/// The interval between the checks that need no request to the API server.
 const LOCAL_PERIOD: Duration = Duration::from_secs(5);
+/// The shortest interval between periodic requests for the address ranges of Services.
 const SERVICES_PERIOD: Duration = Duration::from_secs(600);
 /// How long kube-proxy may take to start, and to answer.
 const PROXY_START_TIME: Duration = Duration::from_secs(15);
@@ -34,6 +36,7 @@ const PROXY_TIMEOUT: Duration = Duration::from_secs(2);
 const PROXY_BYTES_MAX: u64 = 64 << 10;
 
 impl Kubernetes {
+    /// Reports a pod range that overlaps the address ranges of Services.
     pub(super) async fn check_services(self: Arc<Self>) {
         let mut listed = Vec::new();
         loop {
@@ -42,7 +45,8 @@ impl Kubernetes {
                 Kind::RangeOverlapsServices,
                 ranges::services_overlap(&self.families.addresses(&[self.range]), known()),
             );
-            // The watch of the Nodes reports a server that fails, and waits until it answers.
+            // Wait until the Nodes have been listed. Their watch already reports an API server that fails, and
+            // retries.
             let _ = self.nodes.subscribe().wait_for(Option::is_some).await;
             match ranges::parse_services(self.api.client.call(&ranges::list_services()).await) {
                 Ok(new) if new != listed => listed = new,
@@ -51,6 +55,7 @@ impl Kubernetes {
         }
     }
 
+    /// Reports kube-proxy settings that masquerade connections, and so hide the client's address.
     pub(super) async fn check_proxy(self: Arc<Self>, bridge: String) {
         let began = clock::now();
         let mut settings = None;
@@ -86,6 +91,7 @@ impl Kubernetes {
         }
     }
 
+    /// Periodically repairs the node's CNI files, and reports the problems that remain.
     pub(super) async fn keep_cni_files(self: Arc<Self>) {
         loop {
             let reconcile = Arc::clone(&self.options.reconcile_cni);
@@ -98,7 +104,8 @@ impl Kubernetes {
         }
     }
 
-    /// Compares the addresses of this node's pods with the allocations. It has a watch of its own, because policy may be off.
+    /// Compares the addresses of this node's pods with the allocations. It has a watch of its own, because policy may
+    /// be off.
     pub(super) async fn check_pods(self: Arc<Self>, endpoints: Endpoints) {
         let pods = Mutex::new(Vec::new());
         let never = Notify::new();
@@ -133,14 +140,18 @@ impl Kubernetes {
                 };
 
                 let mut known: Vec<(String, Ipv4Addr)> = locked(&pods).clone();
-                // A pod that was deleted unnoticed would look like a stray.
+                // While the watch fails, the list of pods is outdated. A deleted pod has no allocation, and would be
+                // reported as having bypassed Weft's CNI plugin.
                 if locked(&self.api.failures).contains_key(WATCHING_PODS) {
                     known.clear();
                 }
-                let judged = known
+                let pod_sources = known
                     .iter()
                     .map(|(key, address)| (key.as_str(), *address, source(*address)));
-                self.set_findings(Kind::PodBypassesPlugin, strays.update(judged, clock::now()));
+                self.set_findings(
+                    Kind::PodBypassesPlugin,
+                    strays.update(pod_sources, clock::now()),
+                );
                 sleep(LOCAL_PERIOD).await;
             }
         };

@@ -1,7 +1,7 @@
 //! HTTPS requests to the API server, with the pod's service account.
 //!
-//! A connection carries one request at a time, so a stalled one affects no other, and is then kept for the next. Each request
-//! reads the token again and each connection the CA certificate, because the kubelet replaces both.
+//! A connection carries one request at a time, so a stalled one affects no other, and is then kept for the next. Each
+//! request reads the token again and each connection the CA certificate, because the kubelet replaces both.
 
 mod verifier;
 
@@ -51,7 +51,8 @@ const TOKEN_BYTES_MAX: usize = 64 << 10;
 const ERROR_BYTES_MAX: usize = 64 << 10;
 const SILENT: &str = "the server has been silent for too long";
 
-/// The end of the last `Retry-After` of each server. It binds every client of the process, so it lasts beyond the start-up.
+/// When the last `Retry-After` of each server ends. It is global, so that a pause requested during start-up also
+/// applies to the clients that are created later.
 static PAUSED_UNTIL: Mutex<BTreeMap<String, Instant>> = Mutex::new(BTreeMap::new());
 
 /// A client of one API server.
@@ -209,7 +210,8 @@ impl Client {
     }
 
     async fn send(&self, request: &Request) -> anyhow::Result<(Connection, Response<Incoming>)> {
-        // The server may have closed a kept connection. Only a read can safely be sent again, so a write gets a new one.
+        // The server may have closed a kept connection. Only a read can safely be sent again, so a write gets a new
+        // one.
         if request.method == "GET"
             && let Some(mut kept) = self.take_idle()
         {
@@ -233,6 +235,7 @@ impl Client {
         idle.pop().map(|(connection, _)| connection)
     }
 
+    /// Puts a connection into the idle pool, and drops the oldest one if the pool is full.
     fn keep(&self, connection: Connection) {
         let mut idle = lock(&self.idle);
         if idle.len() == IDLE_MAX {
@@ -268,6 +271,7 @@ impl Client {
         Ok(Connection { sender, driver })
     }
 
+    /// Builds the HTTP request, with the service account's current token.
     fn message(&self, request: &Request) -> anyhow::Result<hyper::Request<Full<Bytes>>> {
         let path = self.account_dir.join("token");
         let token = linux::system::file::read(&path, TOKEN_BYTES_MAX)

@@ -16,7 +16,7 @@ use crate::base::sync::locked;
 
 /// What to do if the API server refuses a request.
 const FORBIDDEN: &str = "give the service account the roles that 'weft kube manifest' prints";
-/// The part of a pause that cannot be cut short.
+/// The minimum backoff, which applies even if a new pod is waiting for the watch.
 const PAUSE_MIN: Duration = Duration::from_secs(2);
 const LIST_RETRIES_MAX: usize = 5;
 
@@ -35,7 +35,8 @@ pub(crate) async fn list<R: Resource<Item: Send> + Send>(
     complete(client, Watch::<R>::default()).await
 }
 
-/// Lists the objects of a new watch once. It goes on after an expired token, and a few times after `Retry-After`.
+/// Lists the objects of a new watch once. Retries a few times if the list's continue token has expired, or if the
+/// server sends `Retry-After`.
 pub(crate) async fn complete<R: Resource<Item: Send> + Send>(
     client: &Client,
     mut watch: Watch<R>,
@@ -87,8 +88,8 @@ impl Api {
         };
     }
 
-    /// Follows the objects of one kind for ever. `publish` is called after every event, with whether the server now sends
-    /// changes. `hurry` shortens the pause after a connection has failed.
+    /// Watches the objects of one kind for ever. `publish` is called after every event, with whether the watch is
+    /// live. A notification of `hurry` shortens the backoff after a connection has failed.
     pub(super) async fn follow<R: Resource<Item: Send> + Send>(
         &self,
         activity: &'static str,
@@ -132,7 +133,7 @@ impl Api {
                 sleep(PAUSE_MIN).await;
                 hurry.notified().await;
             };
-            // A server that asks for a pause gets all of it.
+            // The backoff is never shortened if the server has asked for it (429 or `Retry-After`).
             let may_hurry = failure.is_none_or(|failure| {
                 failure.code() != Some(429) && failure.retry_after().is_zero()
             });

@@ -1,5 +1,5 @@
-//! Shows this node's health to `kubectl`: as the Node's condition `NetworkUnavailable`, which keeps new pods away and evicts
-//! none, and as Events.
+//! Shows this node's health to `kubectl`: as the Node's condition `NetworkUnavailable`, which keeps new pods away and
+//! evicts none, and as Events.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -23,12 +23,13 @@ use crate::cluster::driver::Handle;
 
 type Conditions = watch::Receiver<Vec<Condition>>;
 
+/// The names of activities. They complete the message "cannot …" if a request fails.
 const SETTING: &str = "set the node's condition";
 const RECORDING: &str = "record an Event";
-/// The interval between judgements of the node: while its network is up, and while it is not.
+/// The interval between checks of the node's network: while it is up, and while it is not.
 const PERIOD_UP: Duration = Duration::from_secs(3);
 const PERIOD_DOWN: Duration = Duration::from_millis(500);
-/// How long a fault must last before a working node is marked. A restart of a daemon takes less.
+/// How long a fault must last before a working node is marked `NetworkUnavailable`. A daemon restarts in less time.
 const GRACE: Duration = Duration::from_secs(15);
 /// The shortest interval between two writes that change only the condition's message.
 const MESSAGE_PERIOD: Duration = Duration::from_secs(10);
@@ -42,7 +43,8 @@ const DISABLING: [Kind; 5] = [
 ];
 
 impl Kubernetes {
-    /// Keeps the Node's condition true to the node's state. The backoff limits a fight with another controller.
+    /// Keeps the Node's condition `NetworkUnavailable` up to date. The backoff limits the rate of writes if another
+    /// controller keeps overwriting the condition.
     pub(super) async fn keep_condition(self: Arc<Self>, driver: Handle, conditions: Conditions) {
         let name = &self.options.node;
         let mut backoff = Backoff::default();
@@ -50,7 +52,7 @@ impl Kubernetes {
         // The message that was written last, and when.
         let mut written: Option<(String, Instant)> = None;
 
-        while let Ok((network, message)) = self.judge(&driver, &conditions).await {
+        while let Ok((network, message)) = self.assess_network(&driver, &conditions).await {
             let now = clock::now();
             let own = self.nodes().get(name).cloned();
             // An outdated list of Nodes would make a node that died since look missing.
@@ -93,7 +95,7 @@ impl Kubernetes {
     }
 
     /// Returns whether this node can give pods a working network, and why not. Fails only while the daemon stops.
-    async fn judge(
+    async fn assess_network(
         &self,
         driver: &Handle,
         conditions: &Conditions,
@@ -127,7 +129,8 @@ impl Kubernetes {
             return Ok((Network::Isolated, self.reach(reached).to_string()));
         }
 
-        // Both sides see a second ring, and only the smaller one is to get no pods.
+        // If the cluster has split into two IPAM rings, the nodes of both report this condition. Only the nodes of the
+        // smaller ring must stop getting pods.
         if let Some(condition) = conditions
             .iter()
             .find(|condition| condition.kind == Kind::RangesDiffer)

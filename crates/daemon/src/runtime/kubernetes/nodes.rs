@@ -1,4 +1,4 @@
-//! Follows the Nodes: connects to their addresses, and obeys this one's annotations.
+//! Watches the Nodes: connects to their addresses, and acts on the annotations of this host's Node.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use crate::base::store::Store;
 use crate::cluster::driver::Handle;
 use crate::cluster::resolve;
 
-/// Name of the record that makes the next start wait for the API server, which is to confirm that the ring must go.
+/// Name of the record that a request to discard the IPAM ring leaves. The next start then waits for the API server, to
+/// confirm the request before it discards the ring.
 pub(crate) const DISCARDS_RING: &str = "kubernetes_discards_ring";
 pub(super) const WATCHING: &str = "watch the Nodes";
 /// The shortest interval between two changes of the peers.
@@ -31,6 +32,7 @@ pub(crate) fn targets(nodes: &Nodes, own: &str, port: u16) -> Vec<String> {
 }
 
 impl Kubernetes {
+    /// Keeps `self.nodes` equal to the API server's Nodes.
     pub(super) async fn watch_nodes(self: Arc<Self>) {
         let publish = |watch: &mut Watch<node::Object>, _| {
             let has_changed = !watch.take_changes().is_empty();
@@ -66,7 +68,7 @@ impl Kubernetes {
         }
     }
 
-    /// Waits until this Node's annotations ask for something.
+    /// Waits until `asks` is true of this host's Node, as when the operator has set an annotation.
     pub(crate) async fn asked(&self, asks: fn(&Node) -> bool) {
         let is_asked = |nodes: &Option<Arc<Nodes>>| {
             let own = nodes

@@ -1,5 +1,5 @@
-//! The state of this pod, in a file of its own file system. The probes read it, because during an update two pods share the
-//! node's control socket.
+//! The state of this pod, in a file of its own file system. The probes read it, because during an update two pods
+//! share the node's control socket.
 
 use std::io;
 
@@ -11,15 +11,15 @@ const BYTES_MAX: usize = 4096;
 /// What the process of this pod is doing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PodState {
-    /// Its daemon has not been ready yet.
+    /// The pod's daemon has not been ready yet.
     Starting,
-    /// It runs no daemon, for this reason.
+    /// The pod runs no daemon, for this reason.
     Waiting(String),
-    /// Its daemon has been ready.
+    /// The pod's daemon has been ready.
     Ready,
-    /// Its daemon was ready, and has given way to that of a newer pod.
+    /// The pod's daemon was ready, and has handed the node over to the daemon of a newer pod.
     Standby,
-    /// It has removed Weft from its node, and is idle.
+    /// The pod has removed Weft from its node, and is idle.
     Removed,
 }
 
@@ -35,7 +35,7 @@ impl PodState {
         }
     }
 
-    /// Records the state. It renames a new file, because a probe would take an empty one for `Ready`.
+    /// Records the state. The file is replaced atomically, because a probe would read a still empty file as `Ready`.
     pub(crate) fn write(&self) -> io::Result<()> {
         let text = match self {
             Self::Starting if *self == Self::read() => return Ok(()),

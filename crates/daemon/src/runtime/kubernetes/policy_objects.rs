@@ -45,7 +45,7 @@ pub(super) struct PolicyObjects {
     has_policies: Sender<bool>,
 }
 
-/// The API server as the source of those objects.
+/// The API server, as the source of the pods, namespaces and policies that network policy needs.
 struct Cluster {
     settings: Settings,
     api: Arc<Api>,
@@ -54,7 +54,7 @@ struct Cluster {
 }
 
 impl PolicyObjects {
-    /// Touches nothing yet, because another daemon may still run.
+    /// Creates the state without changing the host, because the daemon of another pod may still run.
     pub(super) fn new(settings: Settings, run_dir: &Path, api: &Arc<Api>) -> Arc<Self> {
         let cluster = Arc::new(Cluster {
             settings: settings.clone(),
@@ -142,6 +142,7 @@ impl PolicyObjects {
         }
     }
 
+    /// Runs a watch for ever, and passes its changes to the part of network policy's inbox that `feed` selects.
     async fn feed<R: Resource<Item: Send> + Send>(
         &self,
         watch: Watch<R>,
@@ -163,6 +164,7 @@ impl PolicyObjects {
             .await;
     }
 
+    /// Passes the Nodes' addresses to network policy whenever they change.
     async fn follow_nodes(self: Arc<Self>, mut nodes: Receiver<Option<Arc<Nodes>>>) {
         nodes.mark_changed();
         while nodes.changed().await.is_ok() {
@@ -248,7 +250,8 @@ impl Source for Cluster {
     }
 }
 
-/// Lists the cluster's objects, and loads the rules for these interfaces before any daemon runs. Blocks at its end.
+/// Lists the cluster's objects, and loads the rules for these interfaces before any daemon runs. Loading the rules
+/// blocks the thread.
 pub(crate) async fn enforce_once(
     client: &Client,
     settings: Settings,

@@ -28,6 +28,7 @@ const FAULT_TIMEOUT: Duration = Duration::from_secs(25);
 const PODS_POLL_PERIOD: Duration = Duration::from_secs(2);
 
 impl Kubernetes {
+    /// Sets the node up for pods and waits for its peers, retrying until both succeed. Then marks this pod as ready.
     pub(super) async fn prepare_node(self: Arc<Self>, endpoints: Endpoints, driver: Handle) {
         self.settings.save();
         update::end_replacement(&self.run_dir);
@@ -65,7 +66,8 @@ impl Kubernetes {
         update::begin_replacement(&self.run_dir);
     }
 
-    /// Starts again with the pod's passphrase once all other nodes have such a pod too.
+    /// If an update turns encryption on, restarts the daemon with its passphrase once the pods of all other nodes have
+    /// been updated too.
     pub(super) async fn await_encryption(self: Arc<Self>) {
         if !self.options.update.awaits_encryption {
             return;
@@ -80,7 +82,8 @@ impl Kubernetes {
         }
     }
 
-    /// A pod that does not run with its own settings never becomes ready, which stops the update.
+    /// Marks this pod as ready, and stores its settings as working. A pod that had to keep the node's previous
+    /// settings never becomes ready, which stops the rolling update.
     fn record_readiness(&self) -> anyhow::Result<()> {
         let update = &self.options.update;
         if update.held_back.is_some() {
@@ -92,7 +95,8 @@ impl Kubernetes {
             .context("cannot record that this pod is ready")
     }
 
-    /// Returns to the previous pod, or to its settings, if a fault keeps this one from being ready. A long list of pods is no fault.
+    /// Hands the node back to the previous pod, or returns to that pod's settings, if a fault keeps this pod from
+    /// becoming ready. A slow download of a long list of pods does not count as a fault.
     pub(super) async fn give_back_on_fault(self: Arc<Self>) {
         let update = &self.options.update;
         let mut faulty_since = None;
@@ -121,7 +125,7 @@ impl Kubernetes {
         }
     }
 
-    /// Returns what keeps this pod from becoming ready, unless that only takes time.
+    /// Returns the fault that keeps this pod from becoming ready. Returns `None` if the pod is merely still starting.
     pub(super) fn fault(&self) -> Option<String> {
         let obstacle = locked(&self.obstacle).clone();
         obstacle.or_else(|| {
@@ -133,8 +137,9 @@ impl Kubernetes {
         })
     }
 
+    /// Makes one attempt to set the node up: IP forwarding, `br_netfilter`, the node's address, and network policy.
     async fn try_to_prepare(&self, endpoints: &Endpoints) -> anyhow::Result<()> {
-        self.need_own_node()?;
+        self.require_own_node()?;
         if self.policies().is_none() {
             let run_dir = self.run_dir.clone();
             task::run_blocking(move || crate::policy::turn_off(&run_dir)).await?;
@@ -159,7 +164,8 @@ impl Kubernetes {
 
         let request = Request::new(self.expose.clone(), WaitPolicy::Short);
         let exposed = endpoints.expose(request, true).await.map_err(|error| {
-            // The allocator knows only that it is an observer.
+            // The allocator's error says only that this peer is an observer. Prefer the reason why there is no ring
+            // yet.
             locked(&self.ring_wait)
                 .clone()
                 .map_or_else(|| anyhow::Error::from(error), anyhow::Error::from)
@@ -173,15 +179,16 @@ impl Kubernetes {
             .wait_for(Option::is_some)
             .await
             .map(drop)?;
-        self.need_own_node()?;
+        self.require_own_node()?;
         if let Some(policies) = self.policies() {
             policies.wait_until_enforced().await?;
         }
         Ok(())
     }
 
-    /// A daemon that follows another has not asked for its Node before it started.
-    fn need_own_node(&self) -> anyhow::Result<()> {
+    /// Fails if this host's Node does not exist. A daemon that takes over from another one has not checked that before
+    /// it started.
+    fn require_own_node(&self) -> anyhow::Result<()> {
         anyhow::ensure!(
             !self.is_node_deleted(),
             kube::node::missing(&self.options.node)
@@ -204,6 +211,7 @@ impl Kubernetes {
         }
     }
 
+    /// Compares the number of reachable peers with the cluster's Nodes.
     pub(super) fn reach(&self, reached: usize) -> Reach {
         Reach::new(&self.nodes(), &self.options.node, reached)
     }

@@ -1,4 +1,5 @@
-//! Carries out the steps of [`kube::reclaim`]: lists this peer in the registry, creates the first ring, and removes the peers of deleted Nodes.
+//! Carries out the steps of [`kube::reclaim`]: adds this peer to the registry (the ConfigMap `kube-system/weave-net`),
+//! creates the first IPAM ring, and removes the peers of deleted Nodes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,7 +22,8 @@ use crate::cluster::driver::{Handle, Stopped};
 use crate::endpoint::{AddressError, Endpoints};
 use crate::runtime::Context;
 
-/// Name of the record with the UID that this node had when its peer last found no lock on itself in the registry.
+/// Name of the record that stores the UID of this host's Node. It is updated only while the registry has no lock on
+/// this peer.
 pub(crate) const NODE_UID: &str = "kubernetes_node_uid";
 const ACTIVITY: &str = "update the ConfigMap kube-system/weave-net";
 /// The shortest interval between two steps, and that between two checks of the mesh and the Nodes while waiting.
@@ -35,15 +37,17 @@ const GOSSIP_WAIT: Duration = Duration::from_secs(1);
 
 pub(super) struct Reclaimer {
     kubernetes: Arc<Kubernetes>,
+    /// This peer's entry in the registry.
     own: Member,
     driver: Handle,
     endpoints: Endpoints,
     store: Arc<Store>,
-    /// The peer whose ranges were taken over, until the registry says so.
+    /// The peer whose address ranges this peer has taken over, until that is recorded in the registry.
     removed: Option<PeerName>,
+    /// Whether the daemon has yet to learn from the registry if this peer was removed while it did not run.
     is_unchecked: bool,
     /// Whether the last step waited for [`GOSSIP_WAIT`].
-    has_listened: bool,
+    has_awaited_gossip: bool,
     backoff: Backoff,
 }
 
@@ -60,7 +64,7 @@ impl Reclaimer {
             endpoints: context.endpoints.clone(),
             store: Arc::clone(&context.store),
             removed: None,
-            has_listened: false,
+            has_awaited_gossip: false,
             backoff: Backoff::default(),
         }
     }
@@ -104,6 +108,7 @@ impl Reclaimer {
         }
     }
 
+    /// Reads the registry, and carries out the one step that it calls for.
     async fn step(&mut self) -> anyhow::Result<()> {
         let client = &self.kubernetes.api.client;
         let nodes = self.kubernetes.nodes();
@@ -122,11 +127,11 @@ impl Reclaimer {
         }
 
         self.removed = self.removed.filter(|peer| registry.has(*peer));
-        let has_listened = std::mem::take(&mut self.has_listened);
+        let has_awaited_gossip = std::mem::take(&mut self.has_awaited_gossip);
         match self.decide(&registry).await? {
-            Step::Seed(..) if !has_listened => {
+            Step::Seed(..) if !has_awaited_gossip => {
                 sleep(GOSSIP_WAIT).await;
-                self.has_listened = true;
+                self.has_awaited_gossip = true;
             }
             Step::Seed(claimed, deleted) => self.seed(&claimed, &deleted).await?,
             Step::Write(changed) => {
@@ -158,6 +163,7 @@ impl Reclaimer {
         Ok(reclaim::decide(registry, view, self.removed))
     }
 
+    /// Writes this peer's claim to the registry, and then creates the first IPAM ring.
     async fn seed(&mut self, claimed: &Registry, deleted: &[String]) -> anyhow::Result<()> {
         let client = &self.kubernetes.api.client;
         // A fresh list must confirm that these Nodes are deleted.
@@ -180,6 +186,7 @@ impl Reclaimer {
         Ok(())
     }
 
+    /// Takes over the address ranges of a peer whose Nodes are gone.
     async fn remove(&mut self, peer: PeerName, nodes: &[String]) -> anyhow::Result<()> {
         // The API server must confirm that none of these Nodes keeps its addresses.
         for name in nodes {

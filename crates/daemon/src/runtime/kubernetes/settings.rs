@@ -20,18 +20,19 @@ use crate::base::log;
 pub const SETTINGS_FILE: &str = "weft.kubernetes.json";
 const FILE_BYTES_MAX: usize = 1 << 20;
 
-/// Older releases ignore the fields that they do not know, and drop them when they write the file.
+/// The contents of [`SETTINGS_FILE`]. Older releases ignore the fields that they do not know, and drop them when they
+/// write the file.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct Settings {
     #[serde(skip)]
     path: PathBuf,
-    /// Empty after the ring was discarded.
+    /// The pods' address range. It is empty after the IPAM ring was discarded.
     range: String,
     is_encrypted: bool,
     /// The Node's name. Release 0.2.0 does not record it.
     #[serde(default)]
     node: String,
-    /// Absent after the ring was discarded, because no pod is left then.
+    /// The settings that running pods depend on. Absent after the ring was discarded, because no pod is left then.
     #[serde(default)]
     network: Option<PodNetwork>,
     /// The value of [`CONFIRM_CHANGE`].
@@ -71,7 +72,9 @@ impl Settings {
         }
     }
 
-    /// Records the settings of a daemon that has started. After a change that was made on purpose, there is no way back.
+    /// Records the settings of a daemon that has started. If encryption was turned on or off, or the operator has
+    /// confirmed a disruptive change, the last working settings are dropped, so that the daemon cannot fall back to
+    /// them.
     pub(super) fn save(&self) {
         let is_routine = |stored: &Self| {
             stored.is_encrypted == self.is_encrypted && !self.confirms_change_of(stored)
@@ -97,7 +100,7 @@ impl Settings {
         .write();
     }
 
-    /// A full disk is no reason to keep the node from working.
+    /// Writes the file atomically. A failure is only logged, because a full disk must not keep the node from working.
     fn write(&self) {
         let fresh = self.path.with_added_extension("new");
         let written = std::fs::write(&fresh, api::json::compact(self));
@@ -153,11 +156,13 @@ impl Settings {
         })
     }
 
+    /// Returns whether the operator has set [`CONFIRM_CHANGE`] to a new value since `stored` was written.
     fn confirms_change_of(&self, stored: &Self) -> bool {
         !self.confirmation.is_empty() && self.confirmation != stored.confirmation
     }
 
-    /// Fails if these settings would cut running pods off, unless the update confirms that, or returns to the last ones that worked.
+    /// Fails if these settings would disconnect running pods. They are accepted all the same if the operator has
+    /// confirmed the change, or if they are the last settings that worked.
     pub(crate) fn refuse_disruption(&self, launch: &Launch, bridge: &str) -> anyhow::Result<()> {
         let (Some(stored), Some(network)) = (self.stored(), &self.network) else {
             return Ok(());
@@ -221,8 +226,8 @@ pub(crate) fn other_working_launch(state_dir: &Path, own: &Launch) -> Option<Lau
     (working != *own).then_some(working)
 }
 
-/// Runs this program again with the node's last working settings, as if it were killed and restarted. Returns if there are
-/// none besides `own`.
+/// Runs this program again with the node's last working settings, as if it were killed and restarted. Returns if there
+/// are none besides `own`.
 pub fn fall_back(state_dir: &Path, own: &Launch, why: &str) {
     let (Some(working), Ok(program)) = (
         other_working_launch(state_dir, own),

@@ -12,7 +12,8 @@ use super::client::Client;
 use super::follow::complete;
 use crate::base::clock;
 
-/// The file in the run directory that has the time at which the daemon ended in favour of another pod, in seconds since 1970.
+/// The file in the run directory that has the time at which the daemon ended in favour of another pod, in seconds
+/// since 1970.
 const REPLACEMENT_FILE: &str = "weft.replacement";
 const REPLACEMENT_BYTES_MAX: usize = 32;
 /// How long the list of Weft's pods may take.

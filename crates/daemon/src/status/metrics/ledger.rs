@@ -22,7 +22,8 @@ pub(crate) struct Carried {
     pub(crate) link: u64,
     /// The userspace counters, since the connection began.
     pub(crate) by_threads: Counters,
-    /// The kernel's counters, since it learned of the peer, which may be earlier or later. Empty until it has.
+    /// The kernel's counters since the kernel learned of the peer, which may be before or after the
+    /// connection began. Empty until then.
     pub(crate) by_kernel: Counters,
 }
 
@@ -71,6 +72,8 @@ impl Ledger {
     }
 }
 
+/// Adds to `account` how much each counter has grown since the previous reading, `booked`, and
+/// updates that reading.
 fn add_growth(account: &mut Counters, booked: &mut Counters, reading: &Counters) {
     let has_shrunk = |(name, count)| booked.get(name).is_some_and(|before| before > count);
     if reading.iter().any(has_shrunk) {

@@ -114,8 +114,9 @@ pub(super) fn add_second_stage(
     );
 }
 
-/// Keeps a host that is the gateway of containers only because they have rules from routing them where they could not go without:
-/// into the other subnets of the bridge, and by IPv6 to anything that no rule names.
+/// Limits what the host routes for containers that have it as their gateway only because they have rules. The gateway
+/// must not open new paths: the host routes them neither into other subnets of the bridge, nor over IPv6 unless an
+/// egress rule names an outside destination.
 pub(super) fn add_gateway_guards(inet: &mut Table, settings: &Settings, members: &[&Member]) {
     let bridge = &settings.bridge;
     let guarded = members.iter().filter(|member| member.has_gateway_for_rules);
@@ -178,7 +179,8 @@ pub(super) fn add_cut_off_links(ruleset: &mut Ruleset, members: &[&Member]) {
     }
 }
 
-/// Keeps packets that claim to come from the bridge from being routed to it. The routes decide, because a named address need not
+/// Blocks spoofed packets: those that arrive on another interface with a source address from the bridge's subnets,
+/// and would be routed to the bridge. The check uses the routing table, because an address with a DNS name need not
 /// be in the allocator's range.
 ///
 /// Only recent kernels allow `fib … oifname` in the forward hook, so the chain is in prerouting, behind all DNAT. There it also

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::ops::RangeInclusive;
 
+/// The number of possible datagram sizes.
 const SIZES: u16 = 16;
 /// The smallest UDP payload, in bytes. Acknowledgements and keepalives are smaller.
 const PAYLOAD_BYTES_MIN: u16 = 256;
@@ -53,6 +54,8 @@ pub(super) type Carrier = (IpAddr, u16);
 /// For each possible carrier, the sizes that it was seen to have, as in a [`Pattern`].
 #[derive(Debug, Default)]
 pub(super) struct Sightings {
+    /// By destination address, and then by assumed VPN overhead in bytes, a bit for each size that
+    /// was seen.
     by_destination: BTreeMap<IpAddr, [u16; OVERHEAD_BYTES_MAX as usize + 1]>,
     /// The carriers whose sizes have changed since they were last compared.
     changed: BTreeSet<Carrier>,

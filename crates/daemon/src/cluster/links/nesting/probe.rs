@@ -34,6 +34,7 @@ pub(super) fn are_inside(bridge: &str, paths: &[Path]) -> io::Result<BTreeMap<Pa
     paths.iter().map(verdict).collect()
 }
 
+/// Probes one path. The same carrier must repeat the pattern in every round.
 fn is_inside(bridge: u32, path: Path) -> io::Result<bool> {
     let mut suspects = None;
     for _ in 0..ROUNDS {

@@ -15,9 +15,9 @@ use crate::policy::containers::records::Record;
 use crate::policy::enforcer::Enforcer;
 
 impl ContainerRules {
-    /// Follows the endpoint table, or fails if that cannot be read yet.
+    /// Synchronises the interfaces with the endpoint table, or fails if the table cannot be read yet.
     pub(super) fn require_endpoints(&mut self) -> Result<(), Refusal> {
-        if !self.follow_endpoints() {
+        if !self.sync_with_endpoints() {
             return Err(Refusal::ForNow(
                 "network policy is not ready; see 'weft status'".to_owned(),
             ));
@@ -49,7 +49,8 @@ impl ContainerRules {
 }
 
 impl Enforcer<ContainerRules> {
-    /// Returns the addresses whose connections began under other rules, or with another holder.
+    /// Records an interface and loads its rules. Returns the addresses whose conntrack entries are stale, because
+    /// they were created under other rules or for another container.
     pub(in crate::policy::containers) fn admit(
         &mut self,
         candidate: &Candidate,
@@ -94,7 +95,7 @@ impl Enforcer<ContainerRules> {
             .iter_mut()
             .filter(|(other, _)| *other != port)
         {
-            if former.give_up(&addresses) {
+            if former.remove_addresses(&addresses) {
                 rules.records.update([(other, Some(&former.record))]);
             }
         }
@@ -156,7 +157,7 @@ impl Enforcer<ContainerRules> {
     ) -> Result<(), Refusal> {
         let rules = &mut self.source;
         // This finds the interface's namespace, which would otherwise cause a second load.
-        rules.follow_endpoints();
+        rules.sync_with_endpoints();
         rules.find_other_links(false);
         check(rules).map_err(Refusal::ForGood)?;
 
@@ -186,8 +187,8 @@ impl Enforcer<ContainerRules> {
         }
     }
 
-    /// Returns whether a new interface has to wait for the tables. On a host that has never been able to load them, containers
-    /// start as long as none has rules or ports.
+    /// Returns whether a new interface must be refused when the tables cannot be loaded. On a host that has never
+    /// been able to load them, containers may start as long as no container has rules or published ports.
     fn needs_tables(&self) -> bool {
         let mut members = self
             .source

@@ -1,4 +1,5 @@
-//! Allows the addresses of DNS responses for the domain rules of containers, for as long as they are used.
+//! Adds the addresses in DNS responses to the nftables sets of containers' domain rules, and renews them while they
+//! are in use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -82,6 +83,7 @@ impl Enforcer<ContainerRules> {
         }
     }
 
+    /// Adds addresses to their nftables sets with a timeout, and records them in the daemon's copy of the sets.
     fn write(
         &mut self,
         elements: Vec<(LearnedSet, IpAddr)>,
@@ -111,6 +113,7 @@ impl Enforcer<ContainerRules> {
     }
 }
 
+/// Returns the addresses in an nftables set that a packet has matched.
 fn used_addresses(set: &str) -> BTreeSet<IpAddr> {
     let elements = addresses_in(set).unwrap_or_default().into_iter();
     elements

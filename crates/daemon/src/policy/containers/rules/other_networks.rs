@@ -1,4 +1,4 @@
-//! Finds the interfaces that lead past a container's rules, and decides which of them are cut off.
+//! Finds the other interfaces by which a container could bypass its rules, and decides which of them are blocked.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,8 @@ pub(crate) fn second_network_refusal(other: &str) -> String {
 }
 
 impl ContainerRules {
-    /// Lists the other links of the containers with rules. Unless it `rescans_all`, it skips those whose links on the host are unchanged.
+    /// Lists the other links in the network namespace of each container with rules. Unless `rescans_all` is set, a
+    /// container is skipped if the host's veths into its namespace are unchanged.
     pub(in crate::policy::containers) fn find_other_links(&mut self, rescans_all: bool) {
         if !self.members().any(|member| member.options.has_rules()) {
             return;
@@ -51,9 +52,10 @@ impl ContainerRules {
         }
     }
 
-    /// Sets which other links are reported, and which are cut off.
-    pub(super) fn judge_other_links(&mut self) {
-        let mut judged = Vec::new();
+    /// Decides for each of a container's other links whether it is blocked (`cut_off`), only reported (`bypasses`),
+    /// or harmless.
+    pub(super) fn classify_other_links(&mut self) {
+        let mut classified = Vec::new();
         for interface in self.interfaces.values() {
             let options = &interface.member.options;
             let mut bypasses = Vec::new();
@@ -74,11 +76,11 @@ impl ContainerRules {
                     bypasses.push(link.name.clone());
                 }
             }
-            judged.push((bypasses, cut_off, cut_off_links));
+            classified.push((bypasses, cut_off, cut_off_links));
         }
 
         for (interface, (bypasses, cut_off, cut_off_links)) in
-            self.interfaces.values_mut().zip(judged)
+            self.interfaces.values_mut().zip(classified)
         {
             interface.bypasses = bypasses;
             interface.cut_off = cut_off;
@@ -86,7 +88,8 @@ impl ContainerRules {
         }
     }
 
-    /// Fails if an interface's rules do not tolerate another link in its container, or if another's do not tolerate it.
+    /// Fails if another link in the container would bypass this interface's egress rules, or if this interface would
+    /// bypass those of another. See [`Options::tolerates`].
     pub(super) fn check_other_networks(&self, port: &str) -> Result<(), String> {
         let Some(interface) = self.interfaces.get(port) else {
             return Ok(());
@@ -124,6 +127,7 @@ impl ContainerRules {
     }
 }
 
+/// Returns whether two different interfaces belong to the same container.
 fn are_siblings(one: &Interface, other: &Interface) -> bool {
     let shares_namespace =
         one.member.netns_id.is_some() && one.member.netns_id == other.member.netns_id;
@@ -148,7 +152,8 @@ fn other_links(port: &str, inside: Vec<Link>, host_ends: &[&Link]) -> Vec<OtherL
         }
     }));
 
-    // The id of a namespace that has ended may be that of another container by now.
+    // The kernel reuses the id of a deleted namespace, so the links may be those of another container. They count
+    // only if this interface's own veth is among them.
     let is_own = |link: &OtherLink| link.host_end.as_ref().is_some_and(|(_, name)| name == port);
     let is_right_namespace = links.iter().any(is_own);
     links.retain(|link| is_right_namespace && !is_own(link));

@@ -12,7 +12,8 @@ use crate::policy::containers::ports::{self, PortError};
 use crate::policy::enforcer::{Enforcer, warn_on_failure};
 
 impl Enforcer<ContainerRules> {
-    /// Publishes ports for an admitted interface whose gateway is this host, unless it has some. An empty list withdraws them.
+    /// Publishes ports for an admitted interface whose gateway is this host, unless it already has published ports.
+    /// An empty list withdraws its ports.
     pub(in crate::policy::containers) fn publish(
         &mut self,
         port: &str,
@@ -31,7 +32,8 @@ impl Enforcer<ContainerRules> {
             self.source
                 .choose_ports(port, &interface.id.clone(), requested)?;
         record.ports = chosen;
-        // Docker withdraws the ports in favour of a second network, and cannot undo its connection after a refusal.
+        // The check for other networks is skipped. Docker withdraws the ports when it connects the container to a
+        // second network, and it cannot undo that step if the withdrawal is refused.
         self.replace_interface(port, record, Some(reservations), |_| Ok(()))
     }
 }
@@ -66,7 +68,8 @@ impl ContainerRules {
             }
         }
 
-        // A conflict may be temporary: the holder may just have exited, and its relay closes the socket a moment later.
+        // A conflict may be temporary: the container that had the port may just have exited, and its relay closes the
+        // socket a moment later.
         ports::choose(id, requested, &taken).map_err(|error| match error {
             PortError::Published(owner, port) => Refusal::ForNow(format!(
                 "cannot publish {port}: the container {} has that port of the host; stop it, or publish another port",
@@ -78,7 +81,7 @@ impl ContainerRules {
     }
 }
 
-/// Deletes the entries of UDP flows that began before their port was published.
+/// Deletes the conntrack entries of UDP flows that began before their port was published, and so would bypass DNAT.
 pub(super) fn forget_udp_flows(published: &[PublishedPort]) {
     let udp = Vec::from_iter(
         published

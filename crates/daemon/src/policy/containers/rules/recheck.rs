@@ -1,4 +1,4 @@
-//! Judges the connections that were made while the rules were not in the kernel.
+//! Checks the connections that were made while the rules were not in the kernel.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,8 @@ use crate::base::clock;
 use crate::policy::enforcer::IsForbidden;
 
 impl ContainerRules {
-    pub(super) fn judge_connections(&self) -> IsForbidden<'_> {
+    /// Returns a predicate that says whether the current rules of either end block a tracked connection.
+    pub(super) fn forbidden_connection_test(&self) -> IsForbidden<'_> {
         let families = self.compiler.settings().families.with_ipv4();
         let mut members = BTreeMap::new();
         for member in self.members().filter(|member| member.options.has_rules()) {

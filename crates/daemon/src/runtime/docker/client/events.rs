@@ -60,6 +60,7 @@ struct Message {
     actor: Actor,
 }
 
+/// The container or network that an event is about.
 #[derive(Deserialize)]
 struct Actor {
     #[serde(rename = "ID", default)]
@@ -140,7 +141,7 @@ impl Events {
     }
 }
 
-/// Parses one line of the event stream. Returns `None` for an event that Weft does not follow.
+/// Parses one line of the event stream. Returns `None` for an event that Weft ignores.
 fn event_of(line: &[u8]) -> Option<Event> {
     let Message {
         r#type,

@@ -11,13 +11,13 @@ use serde_json::{Map, Value, json};
 use wire::{Cidr, Ipv4Cidr};
 
 use crate::base::clock;
-use crate::runtime::docker::client::{DockerError, Listed};
-use crate::runtime::docker::plugin_config::{MULTICAST, Offer};
+use crate::runtime::docker::client::{DockerError, ListEntry};
+use crate::runtime::docker::plugin_config::{DriverSetup, MULTICAST};
 
 const NAME: &str = "weave";
 /// How long an operator has after `docker network rm weave` to create a different network of that name.
 const PAUSE_AFTER_REMOVAL: Duration = Duration::from_secs(5);
-/// How long the network stays away after `stop` has removed it, should the daemon keep running.
+/// How long the network is not recreated after `stop` has removed it, in case the daemon keeps running.
 const PAUSE_AFTER_STOP: Duration = Duration::from_secs(60);
 /// The settings of an endpoint that the user chooses.
 const USER_SETTINGS: [&str; 6] = [
@@ -31,23 +31,26 @@ const USER_SETTINGS: [&str; 6] = [
 
 /// The Docker network `weave`.
 pub(crate) struct DefaultNetwork {
-    offer: Arc<Offer>,
+    setup: Arc<DriverSetup>,
     state: Mutex<State>,
 }
 
 #[derive(Default)]
 struct State {
+    /// The end of [`PAUSE_AFTER_REMOVAL`].
     removed_until: Option<Instant>,
+    /// The end of [`PAUSE_AFTER_STOP`].
     stopped_until: Option<Instant>,
     /// The id of the network to which all stopped containers are known to refer.
     checked_id: String,
+    /// Why the network is unusable, as the end of a sentence about it.
     problem: Option<String>,
 }
 
 impl DefaultNetwork {
-    pub(super) fn new(offer: Arc<Offer>) -> Self {
+    pub(super) fn new(setup: Arc<DriverSetup>) -> Self {
         Self {
-            offer,
+            setup,
             state: Mutex::default(),
         }
     }
@@ -64,17 +67,19 @@ impl DefaultNetwork {
         Some(Condition::new(Kind::DockerNetworkUnusable, evidence))
     }
 
+    /// Delays the recreation of the network, in case the operator has removed it in order to replace it.
     pub(super) fn handle_removed(&self, name: &str) {
         if name == NAME {
             self.state().removed_until = Some(clock::now() + PAUSE_AFTER_REMOVAL);
         }
     }
 
+    /// Cancels that delay, because `docker network prune` has removed the network only as a side effect.
     pub(super) fn handle_pruned(&self) {
         self.state().removed_until = None;
     }
 
-    /// Returns for how much longer a missing network is not created.
+    /// Returns how much longer to wait before a missing network is recreated.
     pub(super) fn pause(&self) -> Option<Duration> {
         let state = self.state();
         state
@@ -85,10 +90,10 @@ impl DefaultNetwork {
 
     /// Creates the network unless it is among the Engine's `networks`.
     pub(super) async fn reconcile(&self, networks: &[Network]) -> Result<(), DockerError> {
-        let (Some(driver), Some(subnet)) = (self.offer.mesh_driver(), self.offer.default) else {
+        let (Some(driver), Some(subnet)) = (self.setup.mesh_driver(), self.setup.default) else {
             return Ok(());
         };
-        let docker = &self.offer.docker;
+        let docker = &self.setup.docker;
         if let Some(network) = networks.iter().find(|network| network.name == NAME) {
             return self.check(network, &driver).await;
         }
@@ -122,7 +127,7 @@ impl DefaultNetwork {
             .flatten()
             .filter(|_| network.ipam.driver == driver);
         let mut subnets = pools.filter_map(|pool| pool.subnet.parse::<Ipv4Cidr>().ok());
-        self.state().problem = self.offer.range.and_then(|range| {
+        self.state().problem = self.setup.range.and_then(|range| {
             let subnet =
                 subnets.find(|subnet| !Cidr::from(range).overlaps(&Cidr::from(*subnet)))?;
             Some(format!(
@@ -137,12 +142,13 @@ impl DefaultNetwork {
         Ok(())
     }
 
-    /// Points stopped containers at the present network. A prune removes a network that only stopped containers refer
-    /// to, and a driver cannot prevent that. They would never start again with its old id.
+    /// Connects stopped containers to the current network. `docker network prune` removes a network that only stopped
+    /// containers refer to, and a driver cannot prevent that. Weft recreates the network with a new id, and containers
+    /// that still have the old id would never start again.
     async fn reconnect_stopped(&self, network: &str) -> Result<(), DockerError> {
-        for container in self.offer.docker.all_containers().await? {
+        for container in self.setup.docker.all_containers().await? {
             let is_outdated =
-                referred_id(&container).is_some_and(|id| !id.is_empty() && id != network);
+                stored_network_id(&container).is_some_and(|id| !id.is_empty() && id != network);
             if is_outdated && is_stopped(&container) {
                 let id = &container.id;
                 match self.reconnect(id, network).await {
@@ -160,8 +166,9 @@ impl DefaultNetwork {
         Ok(())
     }
 
+    /// Connects one container to `network`, with the endpoint settings that its user chose for the old network.
     async fn reconnect(&self, container: &str, network: &str) -> Result<(), DockerError> {
-        let docker = &self.offer.docker;
+        let docker = &self.setup.docker;
         let described: Value = serde_json::from_slice(&docker.describe(container).await?)?;
         let old = &described["NetworkSettings"]["Networks"][NAME];
         let settings = USER_SETTINGS
@@ -178,9 +185,9 @@ impl DefaultNetwork {
     /// Docker Engine waits for the driver of each network.
     pub(crate) async fn remove(&self) -> Result<Guests, DockerError> {
         self.state().stopped_until = Some(clock::now() + PAUSE_AFTER_STOP);
-        let docker = &self.offer.docker;
+        let docker = &self.setup.docker;
         let network = match docker.network(NAME).await {
-            Ok(network) if Some(&network.driver) == self.offer.mesh_driver().as_ref() => network,
+            Ok(network) if Some(&network.driver) == self.setup.mesh_driver().as_ref() => network,
             Ok(_) | Err(DockerError::NoSuchNetwork(_)) => return Ok(Guests::default()),
             Err(error) => return Err(error),
         };
@@ -212,7 +219,8 @@ impl DefaultNetwork {
     }
 }
 
-fn referred_id(container: &Listed) -> Option<&str> {
+/// Returns the network id that a container has stored for the network `weave`.
+fn stored_network_id(container: &ListEntry) -> Option<&str> {
     Some(
         &container
             .network_settings
@@ -224,6 +232,6 @@ fn referred_id(container: &Listed) -> Option<&str> {
     )
 }
 
-fn is_stopped(container: &Listed) -> bool {
+fn is_stopped(container: &ListEntry) -> bool {
     matches!(container.state.as_str(), "created" | "exited")
 }

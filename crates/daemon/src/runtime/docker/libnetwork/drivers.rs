@@ -27,10 +27,11 @@ use crate::base::store::Store;
 use crate::base::sync::locked;
 use crate::base::task::Tasks;
 use crate::endpoint::{Confinement, Endpoints, Wanted, WayOut};
-use crate::runtime::docker::plugin_config::Offer;
+use crate::runtime::docker::plugin_config::DriverSetup;
 
-/// How often the default subnet is offered for one network. Docker Engine asks again for as long as it rejects the answer.
-const OFFERS_MAX: u32 = 32;
+/// How many times the driver proposes the default subnet for one network before it returns an error. Docker Engine
+/// repeats its request for as long as it rejects the proposed subnet.
+const POOL_REQUESTS_MAX: u32 = 32;
 
 /// Why a container with egress rules needs a DNS server of its own.
 const RESOLVER_OF_HOST: &str = "the container has egress rules, but Docker would look up any name for it from outside, where no rule \
@@ -43,11 +44,13 @@ pub(crate) struct Plugin {
     pub(super) pools: Mutex<Pools>,
     /// Wakes the reconciliation of networks.
     pub(super) pass_wanted: Notify,
-    pub(super) offer: Arc<Offer>,
+    pub(super) setup: Arc<DriverSetup>,
     /// Whether each known network has a multicast route, by network id.
     pub(super) networks: Mutex<BTreeMap<String, bool>>,
-    /// Persists `networks`, because an Engine that starts its containers at boot serves no requests until they run.
+    /// Persists `networks`. At boot the Engine cannot be asked for them: it serves no requests until it has started
+    /// its containers, and those starts wait for this driver.
     pub(super) store: Arc<Store>,
+    /// The policy options of each Docker network.
     pub(super) policies: Mutex<NetworkPolicies>,
     /// Whether the reconciler has a subscription to the Engine's events.
     pub(super) is_engine_serving: AtomicBool,
@@ -95,6 +98,7 @@ impl Plugin {
         }
     }
 
+    /// Handles a call to the network driver.
     async fn network(self: &Arc<Self>, kind: Kind, method: &str, body: &[u8]) -> Answer {
         match method {
             "GetCapabilities" => {
@@ -127,7 +131,8 @@ impl Plugin {
             }
             "EndpointOperInfo" => Ok(json!({ "Err": "", "Value": {} })),
             "Join" => self.join(read(body)?).await,
-            // Docker Engine calls these for the one endpoint that has the container's gateway. A revocation names no ports.
+            // Docker Engine calls these for the one endpoint that has the container's gateway. A revocation names no
+            // ports.
             "ProgramExternalConnectivity" | "RevokeExternalConnectivity"
                 if self.endpoints.enforces_policy() =>
             {
@@ -190,7 +195,7 @@ impl Plugin {
 
     /// Returns whether a network has a multicast route. Asks Docker Engine if the network is not recorded.
     pub(super) async fn is_multicast(&self, network: &str) -> Result<bool, CallError> {
-        let options = &self.offer.options;
+        let options = &self.setup.options;
         if options.is_managed {
             return Ok(options.multicast);
         }
@@ -202,7 +207,7 @@ impl Plugin {
         let unknown = |error: &dyn Display| {
             CallError::Refused(format!("unable to find network info: {error}"))
         };
-        let described = self.offer.docker.describe_network(network).await;
+        let described = self.setup.docker.describe_network(network).await;
         let described = described.map_err(|error| unknown(&error))?;
         let described: Value =
             serde_json::from_slice(&described).map_err(|error| unknown(&error))?;
@@ -214,7 +219,7 @@ impl Plugin {
         Ok(is_multicast)
     }
 
-    /// Returns what a container and its network ask of network policy.
+    /// Returns the network policy settings of a new endpoint: the container's own options and those of its network.
     async fn confinement(&self, request: &CreateEndpoint) -> Result<Confinement, String> {
         let mut keys = request.policy_keys()?;
         let network = self
@@ -243,6 +248,7 @@ impl Plugin {
         })
     }
 
+    /// Sets the published ports of an endpoint to those in the request.
     async fn publish(&self, request: &EndpointRequest) -> Answer {
         let pair = LibnetworkVeth::new(&request.endpoint).map_err(CallError::refused)?;
         let default_address = locked(&self.policies).default_port_address;
@@ -251,6 +257,7 @@ impl Plugin {
         published.map(|()| json!({})).map_err(CallError::Refused)
     }
 
+    /// Creates the veth pair of a new endpoint.
     async fn create_endpoint(&self, kind: Kind, request: CreateEndpoint) -> Answer {
         let confinement = self
             .confinement(&request)
@@ -288,7 +295,8 @@ impl Plugin {
         // Docker Engine rejects a MAC address in the response if it chose one itself.
         let reported_mac = given.map_or_else(|| mac.to_string(), |_| String::new());
 
-        // The same goes for an IPv6 address. It configures this one even in a network without `--ipv6`.
+        // Likewise, the response may have an IPv6 address only if the Engine chose none. The Engine configures the
+        // driver's IPv6 address even in a network without `--ipv6`.
         let prefix = self
             .endpoints
             .families()
@@ -306,6 +314,7 @@ impl Plugin {
         }))
     }
 
+    /// Admits a starting container, and tells the Engine which interface, gateways and routes to give it.
     async fn join(self: &Arc<Self>, request: EndpointRequest) -> Answer {
         let endpoint = LibnetworkVeth::new(&request.endpoint).map_err(CallError::refused)?;
         let route = json!([{ "Destination": "224.0.0.0/4", "RouteType": 1, "NextHop": "" }]);
@@ -333,6 +342,7 @@ impl Plugin {
         }))
     }
 
+    /// Handles a call to the IPAM driver.
     async fn address(&self, method: &str, body: &[u8]) -> Answer {
         match method {
             "GetCapabilities" => {
@@ -362,7 +372,7 @@ impl Plugin {
     fn default_subnet(&self) -> Result<Ipv4Cidr, CallError> {
         let off =
             "IP address allocation is off (--ipalloc-range=): give the network another IPAM driver";
-        self.offer.default.ok_or_else(|| CallError::refused(off))
+        self.setup.default.ok_or_else(|| CallError::refused(off))
     }
 
     fn request_pool(&self, request: &RequestPool) -> Answer {
@@ -390,7 +400,7 @@ impl Plugin {
         }
         let range = parse_or(&request.sub_pool, subnet)?;
 
-        if self.pools().begin(subnet, clock::now()) > OFFERS_MAX && request.pool.is_empty() {
+        if self.pools().begin(subnet, clock::now()) > POOL_REQUESTS_MAX && request.pool.is_empty() {
             return Err(CallError::Refused(format!(
                 "Docker rejects the default subnet {subnet}, because it overlaps a route or a name server of this \
                  host, as after 'weft expose': give --subnet"
@@ -422,6 +432,7 @@ impl Plugin {
         Ok(json!({ "Address": cidr, "Data": {} }))
     }
 
+    /// Allocates any free address of the pool that is neither a gateway nor an auxiliary address.
     async fn allocate(&self, pool: Pool) -> Result<Ipv4Addr, CallError> {
         let wanted = Wanted::In(Some(Subnet::new(pool.range).map_err(CallError::refused)?));
         loop {
@@ -433,7 +444,8 @@ impl Plugin {
             if !self.pools().reserved.contains(&address) {
                 return Ok(address);
             }
-            // The host that held this gateway or auxiliary address has just released it.
+            // IPAM returned a gateway or auxiliary address, because the host that had reserved it has just released
+            // it. Reserve it on this host, and allocate another address.
             let cidr = pool.cidr(address).ok_or(CallError::Unknown)?;
             self.endpoints
                 .reserve_lasting(cidr)
@@ -442,6 +454,7 @@ impl Plugin {
         }
     }
 
+    /// Reserves the address that the Engine names: a gateway, an auxiliary address, or a container's `--ip`.
     async fn claim(
         &self,
         pool: Pool,
@@ -475,7 +488,8 @@ impl Plugin {
     }
 
     async fn release_address(&self, request: &AddressRequest) -> Answer {
-        // A derived address goes with its IPv4 address. Docker Engine knows no pool for it.
+        // An IPv6 address is derived from the container's IPv4 address, and is released with it. Docker Engine knows
+        // no pool for the IPv6 address.
         if request.address.parse::<std::net::Ipv6Addr>().is_ok() {
             return Ok(json!({}));
         }

@@ -19,9 +19,11 @@ const GENERIC: &str = "com.docker.network.generic";
 const PORT_MAP: &str = "com.docker.network.portmap";
 /// The key of the DNS servers that were given for a container or for the Engine. It is absent if there are none.
 const DNS_SERVERS: &str = "com.docker.network.endpoint.dnsservers";
+/// The key of the option that `docker network create --internal` sets.
 const INTERNAL: &str = "com.docker.network.internal";
 /// The key of the option that says what an address is for.
 const PURPOSE: &str = "RequestAddressType";
+/// The value of [`PURPOSE`] for a gateway address.
 const GATEWAY: &str = "com.docker.network.gateway";
 /// The pool id of Weave Net before 2.0. It means the default subnet.
 const OLD_POOL: &str = "weavepool";
@@ -57,12 +59,14 @@ impl CreateEndpoint {
         select_keys(self.options.iter().flatten().map(as_texts), false)
     }
 
-    /// Returns whether Docker's resolver forwards the container's queries to the host's servers, from outside the container.
+    /// Returns whether Docker's resolver forwards the container's queries to the host's servers, from outside the
+    /// container.
     pub(super) fn uses_resolver_of_host(&self) -> bool {
         let option = |key: &str| self.options.as_ref()?.get(key);
         let servers = option(DNS_SERVERS).and_then(Value::as_array);
 
-        // Old Engines name neither ports nor servers once another network publishes the container's ports.
+        // Once another network publishes the container's ports, old Engines omit both the ports and the DNS servers. A
+        // missing list of servers therefore means something only if the ports are present.
         option(PORT_MAP).is_some() && servers.is_none_or(Vec::is_empty)
     }
 }
@@ -99,7 +103,7 @@ pub(super) struct EndpointRequest {
 }
 
 impl EndpointRequest {
-    /// Returns the ports that its container publishes.
+    /// Returns the ports that the endpoint's container publishes.
     pub(super) fn ports(
         &self,
         default_address: Option<IpAddr>,

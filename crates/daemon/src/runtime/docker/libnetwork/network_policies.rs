@@ -1,5 +1,5 @@
-//! What network policy needs to know about Docker's networks. It is stored, because an Engine that starts its containers at boot
-//! serves no requests until they run.
+//! What network policy needs to know about Docker's networks. It is stored, because an Engine that starts its
+//! containers at boot serves no requests until they run.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -13,7 +13,7 @@ use wire::quote::printable;
 use super::drivers::Plugin;
 use crate::base::sync::locked;
 
-/// The name of the record.
+/// The name of the record that stores [`NetworkPolicies`].
 pub(super) const RECORD: &str = "docker_network_policies";
 /// The network through which Docker Engine publishes the ports of containers without rules.
 const GATEWAY_NETWORK: &str = "docker_gwbridge";
@@ -23,16 +23,16 @@ const GATEWAY_NETWORK: &str = "docker_gwbridge";
 pub(super) struct NetworkPolicies {
     /// Weft's networks, by their ids.
     networks: BTreeMap<String, NetworkPolicy>,
-    /// The host's address for the published ports that name none.
+    /// The host address on which a port is published if the user specifies no address.
     pub(super) default_port_address: Option<IpAddr>,
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub(super) struct NetworkPolicy {
-    /// The options that it gives all its containers.
+    /// The policy options that apply to all containers of the network.
     pub(super) keys: Keys,
     pub(super) is_internal: bool,
-    /// What is wrong with its options, if an earlier release has accepted them.
+    /// Why the network's policy options are invalid. Such a network exists only if an earlier release accepted them.
     pub(super) slip: Option<String>,
 }
 
@@ -67,13 +67,14 @@ impl Plugin {
         if let Some(policy) = locked(&self.policies).networks.get(network) {
             return Ok(policy.clone());
         }
-        // A release that recorded no policy has refused to create a network with rules.
-        let has_no_rules = self.offer.options.is_managed || self.networks().contains_key(network);
+        // A known network without a recorded policy was created under an earlier release. Those releases refused to
+        // create a network with rules, so it has none.
+        let has_no_rules = self.setup.options.is_managed || self.networks().contains_key(network);
         if has_no_rules && !has_own_rules {
             return Ok(NetworkPolicy::default());
         }
 
-        let described = self.offer.docker.network(network).await;
+        let described = self.setup.docker.network(network).await;
         let described =
             described.map_err(|error| format!("unable to find network info: {error}"))?;
         let policy = NetworkPolicy::of(&described);
@@ -81,7 +82,8 @@ impl Plugin {
         Ok(policy)
     }
 
-    /// Returns whether an endpoint with these options has rules on lookups that another DNS server than Weft's would evade.
+    /// Returns whether an endpoint with these options must use Weft's DNS server. That is so if its rules restrict DNS
+    /// queries, which another server would not enforce.
     pub(crate) fn needs_own_dns(&self, network: &str, mut keys: Keys) -> bool {
         let recorded = locked(&self.policies).networks.get(network).cloned();
         let network = recorded.unwrap_or_default();
@@ -91,9 +93,10 @@ impl Plugin {
         !network.is_internal && options.is_ok_and(|options| options.restricts_lookups())
     }
 
-    /// Records what a list of all networks says, and reports rules on networks of other drivers.
+    /// Records the policies of Weft's networks among `networks`, and reports policy options on networks of other
+    /// drivers.
     pub(super) fn note_policies(&self, networks: &[Network]) {
-        let drivers = self.offer.drivers();
+        let drivers = self.setup.drivers();
         let (own, foreign): (Vec<_>, Vec<_>) = networks
             .iter()
             .partition(|network| drivers.contains(&network.driver));
@@ -111,7 +114,7 @@ impl Plugin {
                 gateway.and_then(|network| network.default_port_address());
         });
 
-        // A network without a driver only holds the configuration of others.
+        // A network with the driver `null` is only a template (`--config-only`) for other networks.
         let usable = foreign
             .into_iter()
             .filter(|network| network.driver != "null");
@@ -128,7 +131,7 @@ impl Plugin {
             );
             Some(Condition::new(Kind::PolicyLabelIgnored, what).about(&name))
         });
-        *locked(&self.offer.ignored_options) = ignored.collect();
+        *locked(&self.setup.ignored_options) = ignored.collect();
     }
 
     fn change_policies(&self, change: impl FnOnce(&mut NetworkPolicies)) {

@@ -17,7 +17,7 @@ use crate::runtime::docker::client::{DockerError, Event};
 const ABANDONED_AFTER: Duration = Duration::from_secs(4);
 
 impl Plugin {
-    /// Schedules a pass over the networks.
+    /// Schedules a reconciliation pass over the networks.
     pub(crate) fn request_pass(&self) {
         self.pass_wanted.notify_one();
     }
@@ -56,7 +56,8 @@ impl Plugin {
             .store(is_serving, std::sync::atomic::Ordering::Relaxed);
     }
 
-    /// Runs a pass now and whenever one is requested. `starting` is dropped after the first.
+    /// Runs a reconciliation pass now and whenever one is requested. `starting` is dropped after the first pass, which
+    /// lets the daemon's start continue.
     pub(crate) async fn reconcile_networks(
         self: Arc<Self>,
         starting: mpsc::Sender<()>,
@@ -85,15 +86,16 @@ impl Plugin {
         }
     }
 
+    /// Reconciles once: records the networks' policies, creates the network `weave`, and reserves addresses.
     async fn pass(&self) -> Result<(), DockerError> {
         self.pools().begin_listing(clock::now());
-        let mut networks = self.offer.docker.networks().await?;
+        let mut networks = self.setup.docker.networks().await?;
         self.note_policies(&networks);
 
         let Some(driver) = self
-            .offer
+            .setup
             .mesh_driver()
-            .filter(|_| self.offer.default.is_some())
+            .filter(|_| self.setup.default.is_some())
         else {
             return Ok(());
         };
@@ -102,7 +104,8 @@ impl Plugin {
         default.and(self.reserve_addresses(&networks, &driver).await)
     }
 
-    /// Makes the lasting reservations equal to what the networks of Weft's IPAM driver need.
+    /// Reserves the addresses that the networks of Weft's IPAM driver need, such as gateways and auxiliary addresses,
+    /// and releases those that no network needs any more.
     async fn reserve_addresses(
         &self,
         networks: &[Network],
@@ -134,7 +137,7 @@ impl Plugin {
         self.pools().foreign_networks.clone_from(&foreign);
         for id in foreign {
             let members = self
-                .offer
+                .setup
                 .docker
                 .network(&id)
                 .await?

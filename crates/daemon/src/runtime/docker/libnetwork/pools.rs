@@ -1,7 +1,7 @@
 //! What the IPAM driver knows about Docker's address pools. Performs no I/O.
 //!
-//! Docker Engine asks for an auxiliary address exactly as it does for a container's `--ip`. The driver tells them apart by
-//! the time: auxiliary addresses are requested after their pool, and before their network is created.
+//! Docker Engine asks for an auxiliary address exactly as it does for a container's `--ip`. The driver tells them
+//! apart by the time: auxiliary addresses are requested after their pool, and before their network is created.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
@@ -51,8 +51,8 @@ impl Pools {
         self.is_list_stale = !self.creating.is_empty();
     }
 
-    /// Records the reserved addresses of the listed networks. Returns whether those are all: the Engine does not list a
-    /// network that it is still creating.
+    /// Records the reserved addresses of the networks that the Engine has listed. Returns whether that list is
+    /// complete: the Engine omits a network that it is still creating.
     pub(super) fn set_reserved(&mut self, listed: impl Iterator<Item = Ipv4Addr>) -> bool {
         if !self.is_list_stale {
             self.reserved.clear();

@@ -1,7 +1,9 @@
-//! Refuses the start of a container whose rules would not hold: because they are labels, or because it has a second network.
+//! Refuses to start a container whose policy rules would not be enforced: because they are given as labels, or because
+//! the container has a second network.
 //!
-//! A driver is told neither. An inspection of the container waits until its start is complete, but the lists of a network's
-//! members and of all containers do not.
+//! Docker Engine tells a driver neither a container's labels nor its other networks, and an inspection of the
+//! container blocks until its start is complete. This module therefore reads the list of the network's members and the
+//! list of all containers, which do not block.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -20,10 +22,11 @@ use super::drivers::Plugin;
 use super::messages::EndpointRequest;
 use crate::endpoint::OwnNames;
 use crate::policy::second_network_refusal;
-use crate::runtime::docker::client::{DockerError, Listed};
+use crate::runtime::docker::client::{DockerError, ListEntry};
 
-/// How long a join waits for an Engine that has not served Weft yet. One that starts its containers at boot serves no requests
-/// until they run. Network policy then finds a second network as if it had been connected later.
+/// How long the check waits for an Engine that has not served Weft yet. At boot, the Engine serves no requests until
+/// its containers run. After this timeout the container starts unchecked, and network policy treats a second network
+/// as if it had been connected later.
 const BOOT_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Plugin {
@@ -33,7 +36,7 @@ impl Plugin {
         request: EndpointRequest,
         options: &Options,
     ) -> Result<(), String> {
-        if !self.endpoints.has_admission() || self.offer.options.is_managed {
+        if !self.endpoints.has_admission() || self.setup.options.is_managed {
             return Ok(());
         }
         if !self.endpoints.enforces_policy() {
@@ -68,9 +71,10 @@ impl Plugin {
         }
     }
 
-    /// Records the name of a joining container, and returns its entry in the network. A short job has left the network before it can be inspected.
+    /// Records the name of a joining container, and returns its entry in the network's list of members. This is done
+    /// now, because a short-lived container leaves the network before it can be inspected.
     async fn name_pair(&self, request: &EndpointRequest) -> Result<Option<Member>, DockerError> {
-        let network = self.offer.docker.network(&request.network).await?;
+        let network = self.setup.docker.network(&request.network).await?;
         let mut members = network.containers.unwrap_or_default().into_values();
         let Some(member) = members.find(|member| member.endpoint == request.endpoint) else {
             return Ok(None);
@@ -81,17 +85,18 @@ impl Plugin {
         Ok(Some(member))
     }
 
-    /// Returns why a joining container must not start, if its rules would not hold. Otherwise it registers the container's names.
+    /// Returns why a joining container must not start, if its rules would not hold. Otherwise it registers the
+    /// container's names.
     async fn find_refusal(
         &self,
         request: &EndpointRequest,
         options: &Options,
     ) -> Result<Option<String>, DockerError> {
-        let docker = &self.offer.docker;
+        let docker = &self.setup.docker;
         let Some(member) = self.name_pair(request).await? else {
             return Ok(None);
         };
-        let Some(container) = docker.listed_as(&member.name).await? else {
+        let Some(container) = docker.find_by_name(&member.name).await? else {
             return Ok(None);
         };
         if let Some(refusal) = self.find_rules_in_labels(&container, options).await? {
@@ -107,7 +112,7 @@ impl Plugin {
             if !options.tolerates(None)
                 && endpoint.network != request.network
                 && !self
-                    .offer
+                    .setup
                     .drivers()
                     .contains(&docker.network(name).await?.driver)
             {
@@ -118,13 +123,14 @@ impl Plugin {
             }
         }
 
-        self.hold_names(&container, member).await;
+        self.register_early_names(&container, member).await;
         Ok(None)
     }
 
-    /// Registers the names that a starting container is known to get, so that its first connection meets the rules that name it.
-    /// They stay out of DNS until it runs, when the reconciler adds its other aliases.
-    async fn hold_names(&self, container: &Listed, member: Member) {
+    /// Registers the DNS names that a starting container is known to get, so that rules which refer to those names
+    /// already apply to its first connection. DNS does not answer for them until the container runs, when the
+    /// reconciler adds its other aliases.
+    async fn register_early_names(&self, container: &ListEntry, member: Member) {
         let is_starting = ["created", "exited", "restarting"].contains(&container.state.as_str());
         let address = member.address.parse::<Cidr>().ok().filter(|_| is_starting);
         let Some(address) = address else {
@@ -143,13 +149,13 @@ impl Plugin {
     }
 
     /// Returns the names that follow from a container's name and its Compose service.
-    async fn early_names(&self, container: &Listed, name: &str) -> OwnNames {
-        let domain = &self.offer.domain;
+    async fn early_names(&self, container: &ListEntry, name: &str) -> OwnNames {
+        let domain = &self.setup.domain;
         let labels = container.labels.clone().unwrap_or_default();
         let mut service = Service::from_labels(&labels);
         if service.is_some() {
             let is_inherited = self
-                .offer
+                .setup
                 .docker
                 .has_inherited_service(&container.image, &labels)
                 .await;
@@ -182,14 +188,16 @@ impl Plugin {
         names
     }
 
-    async fn image_of(&self, container: &Listed) -> Result<Image, DockerError> {
-        let described = self.offer.docker.describe_image(&container.image).await?;
+    async fn image_of(&self, container: &ListEntry) -> Result<Image, DockerError> {
+        let described = self.setup.docker.describe_image(&container.image).await?;
         Ok(Image::parse(&described)?)
     }
 
+    /// Returns an error message if the container has policy labels that are invalid, or that would be ignored because
+    /// the endpoint's driver options have no rules for that direction.
     async fn find_rules_in_labels(
         &self,
-        container: &Listed,
+        container: &ListEntry,
         options: &Options,
     ) -> Result<Option<String>, DockerError> {
         let mut labels = container.labels.clone().unwrap_or_default();

@@ -37,6 +37,7 @@ pub(super) struct Changes {
     options: Arc<ProxyOptions>,
     joins: Joins,
     state_dir: PathBuf,
+    /// The path of the host's `resolv.conf`.
     resolv_conf: PathBuf,
     compose: Compose,
     has_selinux: bool,
@@ -94,7 +95,7 @@ impl Changes {
     ) -> Result<Option<Vec<u8>>, Refusal> {
         match call {
             Call::Create(query) => self.create(query, body).await,
-            Call::ConnectToWeave if rewrite::connects_described_entry(body) => Err(Refusal {
+            Call::ConnectToWeave if rewrite::connects_copied_entry(body) => Err(Refusal {
                 status: 200,
                 message: "the proxy attaches the container when it starts".to_owned(),
             }),
@@ -120,8 +121,9 @@ impl Changes {
         }
     }
 
-    /// Returns whether a request disconnects a container that only the proxy puts on the network, before its start. Updaters do
-    /// that with a network that they have copied, and then connect it again.
+    /// Returns whether a disconnect request is for a container that is not running, and that the proxy will attach
+    /// when it starts. Tools that recreate containers copy the entry `weave` from an inspect response, disconnect the
+    /// new container from that network, and then connect it again.
     async fn is_awaiting_attachment(&self, body: &[u8]) -> bool {
         let Some(reference) = docker::call::connected_container(body) else {
             return false;
@@ -149,12 +151,13 @@ impl Changes {
         }
     }
 
+    /// Rewrites the body of a create request. Returns `None` to leave it unchanged.
     async fn create(&self, query: &CreateQuery, body: &[u8]) -> Result<Option<Vec<u8>>, Refusal> {
         let version = self.docker.version().await?;
         let Some(mut creation) = Creation::parse(body, version).map_err(Refusal::failed)? else {
             return Ok(None);
         };
-        creation.remove_described_entry().map_err(Refusal::failed)?;
+        creation.remove_copied_entry().map_err(Refusal::failed)?;
 
         let hook = self.compose.find_hook(&creation).await?;
         let service = hook
@@ -169,15 +172,16 @@ impl Changes {
         };
 
         let mut injection = self.injection().await;
-        // Rules can take the container off the network that it has asked for.
-        let is_alone = creation.addresses(&image, &injection).is_err();
-        let network = if is_alone || is_listed {
+        // `confine` may take a container with rules off the network that it has asked for, so look at that network
+        // first.
+        let is_excluded = creation.addresses(&image, &injection).is_err();
+        let network = if is_excluded || is_listed {
             self.compose.network_kind(&creation).await
         } else {
             NetworkKind::Bridge
         };
         if let Some(hook) = &hook
-            && (!is_alone || is_listed || network == NetworkKind::Weft)
+            && (!is_excluded || is_listed || network == NetworkKind::Weft)
         {
             hook.confine(&mut creation)?;
         }
@@ -212,7 +216,7 @@ impl Changes {
             .await
     }
 
-    /// Rewrites a create request so that the container joins, unless it is to be left alone.
+    /// Rewrites a create request so that the container joins Weft's network, unless its settings exclude it.
     async fn join(
         &self,
         name: &str,
@@ -248,7 +252,8 @@ impl Changes {
         }
     }
 
-    /// Checks the labels of network policy, keeps the image from setting any, and takes a container with rules off Docker's bridge.
+    /// Checks the labels of network policy, keeps the image from setting any, and takes a container with rules off
+    /// Docker's bridge.
     fn confine(
         &self,
         creation: &mut Creation,
@@ -261,7 +266,9 @@ impl Changes {
         };
         let mut labels = creation.labels().map_err(Refusal::failed)?;
         if !self.endpoints.enforces_policy() {
-            // Only the image's labels are masked then, so a copy of a container has no other empty ones.
+            // Without policy enforcement, the proxy masks (sets to "") only the policy labels that the image has. A
+            // request that copies an existing container repeats those empty labels, so they are ignored here. Any
+            // other empty label comes from the user.
             labels.retain(|name, value| !value.is_empty() || image.label(name).is_none());
         }
         let keys = select_keys(labels, true).map_err(refused)?;
@@ -290,8 +297,9 @@ impl Changes {
         Ok(())
     }
 
-    /// Returns the DNS server for a container that has no route beyond the subnets of the addresses that it asks for, or
-    /// `None` unless this host is exposed in one of them.
+    /// Returns the DNS server for a container without a Docker network, which can reach only the subnets of the
+    /// addresses that it requests. Returns `None` unless this host has an address in one of those subnets
+    /// (`weft expose`).
     async fn dns_server_on_link(&self, addresses: &[String]) -> Option<IpAddr> {
         let counts = self.driver.counts().await.ok()?;
         let default = counts.ipam.as_ref().map(|ipam| ipam.default_subnet);
@@ -338,7 +346,7 @@ impl Changes {
         ))
     }
 
-    /// Returns a warning about the container that a response has created.
+    /// Returns a warning about a new container, given the Engine's response to the create request.
     async fn warning(&self, response: &[u8]) -> Option<String> {
         if let Some(warning) = self.dns_warning() {
             return Some(warning);
@@ -348,7 +356,7 @@ impl Changes {
     }
 
     /// Returns whether the response to `call` may have to be rewritten.
-    pub(super) fn describes(&self, call: &Call) -> bool {
+    pub(super) fn may_rewrite_response(&self, call: &Call) -> bool {
         match call {
             Call::Inspect(_) | Call::InspectExec(_) => self.options.rewrite_inspect,
             Call::Create(_) => {
@@ -401,8 +409,8 @@ impl Changes {
         }
     }
 
-    /// Puts the container's Weft address into an inspect response, or a warning into a create response. Returns `None` if
-    /// the response is to stay unchanged, as when the container has no address.
+    /// Puts the container's Weft address into an inspect response, or a warning into a create response. Returns `None`
+    /// if the response is to stay unchanged, as when the container has no address.
     pub(super) async fn describe(&self, asked: &Asked, body: &[u8]) -> Option<Vec<u8>> {
         if matches!(asked.call, Call::Create(_)) {
             return rewrite::add_warning(body, self.warning(body).await?);
@@ -414,7 +422,7 @@ impl Changes {
             .text(if is_exec { "ContainerID" } else { "Id" })
             .ok()?;
 
-        self.joins.settled(&id).await;
+        self.joins.wait_for_attempt(&id).await;
         let found = self
             .endpoints
             .inspect(EndpointId::Container(id.clone()))

@@ -1,4 +1,5 @@
-//! The creation of Compose containers: refuses those that would split a project's data, and gives the others their project's names.
+//! The creation of Compose containers: refuses a container that would get a separate copy of storage that its project
+//! uses on another host, and gives all others the DNS names of their project.
 
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -22,11 +23,12 @@ const RULE_KEYS: [&str; 2] = [INGRESS, EGRESS];
 /// The kind of network that a new container is on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NetworkKind {
-    /// At least one has a Weft driver.
+    /// At least one of the container's networks has a Weft driver.
     Weft,
-    /// At least one is a bridge of Docker's.
+    /// At least one of the container's networks is a Docker bridge.
     Bridge,
-    /// It has none, that of the host or another container, or one from which it cannot reach Weft's DNS server.
+    /// The container has no network, uses that of the host or of another container, or is on a network from which it
+    /// cannot reach Weft's DNS server.
     Other,
 }
 
@@ -38,7 +40,8 @@ pub(super) struct Hook {
 }
 
 impl Hook {
-    /// Gives the request the rules that Compose leaves out. Labels are rules only on a container that the proxy has created.
+    /// Copies the policy labels of the service's container into the hook's create request, because Compose leaves them
+    /// out. The labels count as rules only if the proxy has created the service's container.
     pub(super) fn confine(&self, creation: &mut Creation) -> Result<(), Refusal> {
         let keys = KEYS.into_iter().filter(|_| self.parent.is_from_proxy);
         let rules = keys.filter_map(|key| Some((key, self.parent.label(key)?)));
@@ -58,7 +61,7 @@ pub(super) struct Compose {
 }
 
 impl Compose {
-    /// Returns whether a service is of a listed project. Fails if it belongs on another host.
+    /// Returns whether `--compose-projects` lists the service's project. Fails if the service belongs on another host.
     pub(super) fn is_listed(&self, service: Option<&Service>) -> Result<bool, Refusal> {
         let listing = &self.projects.listing;
         match service.map(|service| (listing.placement(service), service)) {
@@ -68,7 +71,7 @@ impl Compose {
         }
     }
 
-    /// Recognises the request for a hook's container, which shares the volumes of its service's.
+    /// Recognises a create request for a hook's container, which shares the volumes of the service's own container.
     pub(super) async fn find_hook(&self, creation: &Creation) -> Result<Option<Hook>, Refusal> {
         let Some(service) = Service::of_possible_hook(&creation.labels().map_err(Refusal::failed)?)
         else {
@@ -108,7 +111,8 @@ impl Compose {
         kind
     }
 
-    /// Records the storage of a listed project's container. Fails if another host has the same, and either can write.
+    /// Records in a label which volumes and directories a container of a multi-host project uses. Fails if a container
+    /// on another host uses the same storage, and either of the two can write to it.
     pub(super) async fn claim_storage(
         &self,
         creation: &mut Creation,
@@ -146,6 +150,7 @@ impl Compose {
         creation.mark_listed(&storage).map_err(Refusal::failed)
     }
 
+    /// Returns an error message if a container on one of `hosts` uses `storage` in a conflicting way.
     fn find_conflict(
         &self,
         service: &Service,
@@ -180,7 +185,7 @@ impl Compose {
     }
 }
 
-/// Makes a container's short names those of its project, in its resolver and in its rules.
+/// Makes short names refer to the container's Compose project, both in its DNS search list and in its policy rules.
 pub(super) fn use_project_names(
     creation: &mut Creation,
     service: &Service,
@@ -189,7 +194,8 @@ pub(super) fn use_project_names(
 ) -> Result<(), Refusal> {
     let domain = names.domain.trim_end_matches('.').to_ascii_lowercase();
     let qualify = |rules: &str| {
-        // Outside a listed project, a rule also keeps its meaning. That doubles it, for which there must be room.
+        // If the project is not in `--compose-projects`, the unqualified rule is kept beside the qualified one. That
+        // can double the number of rules, so it is done only if the result stays within `RULES_MAX`.
         let has_room = is_listed || rules.split_whitespace().count() <= RULES_MAX / 2;
         if has_room {
             qualify_rules(rules, &service.project, &domain, !is_listed)
@@ -211,7 +217,7 @@ pub(super) fn use_project_names(
             }
             NetworkKind::Bridge if is_listed => {
                 creation.search_project(service, names, is_listed)?;
-                creation.join_beside();
+                creation.keep_own_networks();
             }
             NetworkKind::Bridge | NetworkKind::Other => {}
         }
@@ -220,7 +226,7 @@ pub(super) fn use_project_names(
     change().map_err(Refusal::failed)
 }
 
-/// Returns a warning if the file of a listed project has settings that work only within one host.
+/// Returns a warning if a container of a multi-host project has Compose settings that work only within one host.
 pub(super) fn warning(container: &Container, server: IpAddr) -> Option<String> {
     let service = &container.listed_service()?.name;
     let sets_ndots = |option: &String| option.starts_with("ndots:") && option != "ndots:0";
@@ -229,7 +235,7 @@ pub(super) fn warning(container: &Container, server: IpAddr) -> Option<String> {
         .first()
         .is_some_and(|first| first.parse() != Ok(server));
 
-    if !container.joins_beside() {
+    if !container.keeps_own_networks() {
         None
     } else if has_other_server {
         Some(format!(

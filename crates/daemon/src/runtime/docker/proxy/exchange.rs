@@ -40,6 +40,7 @@ pub(super) struct Connection {
     changes: Arc<Changes>,
     client: Source,
     to_client: Sink,
+    /// `None` until the first request is forwarded.
     engine: Option<(Source, Sink)>,
 }
 
@@ -91,6 +92,7 @@ impl Connection {
         }
     }
 
+    /// Handles one request and its response.
     async fn serve(&mut self) -> io::Result<Next> {
         let (request, head) = match self.next().await {
             Ok(Some(read)) => read,
@@ -292,7 +294,7 @@ impl ResponseRelay<'_> {
                 refuse(self.client, &refusal, method, asked).await?;
                 return Ok((Body::Length(0), Next::End));
             }
-            if self.changes.describes(&asked.call) && response.body != Body::UntilEnd {
+            if self.changes.may_rewrite_response(&asked.call) && response.body != Body::UntilEnd {
                 return self.describe(&head, response.body, asked).await;
             }
         }

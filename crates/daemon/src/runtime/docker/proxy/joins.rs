@@ -31,6 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(60);
 
 /// The interval between checks whether a waiting container has its interface.
 const CHECK_PERIOD: Duration = Duration::from_millis(250);
+/// The lower limit of that interval, which shrinks as the timeout approaches.
 const CHECK_PERIOD_MIN: Duration = Duration::from_millis(10);
 
 /// The number of exited containers that are remembered.
@@ -42,7 +43,7 @@ const ENDED: &str = "the container exited before it joined the network: see the 
 #[derive(Clone, Default)]
 struct Progress {
     /// Whether the container's own command may be running by now.
-    is_released: bool,
+    may_have_run: bool,
     /// The result of the last attempt; `None` until the first has finished.
     tried: Option<Result<(), String>>,
 }
@@ -70,7 +71,7 @@ impl Jobs {
             return None;
         }
         let job = self.by_id.remove(id)?;
-        if job.progress.borrow().is_released {
+        if job.progress.borrow().may_have_run {
             self.joined.push_back((id.to_owned(), job.pid));
             if self.joined.len() > JOINED_KEPT {
                 self.joined.pop_front();
@@ -119,8 +120,8 @@ impl Joins {
         self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Attaches a running container if it waits for the network. One that has got past the wait program is left as it is,
-    /// because the operator may have detached it or changed its addresses.
+    /// Attaches a running container if it waits for the network. A container whose own command already runs is left as
+    /// it is, because the operator may have detached it or changed its addresses.
     pub(super) async fn reconcile(&self, container: &Container, has_started: bool) {
         let Some(pid) = container.pid.filter(|_| container.waits) else {
             return;
@@ -175,7 +176,10 @@ impl Joins {
                 }
             }
 
-            let Progress { is_released, tried } = progress.borrow().clone();
+            let Progress {
+                may_have_run,
+                tried,
+            } = progress.borrow().clone();
             let failure = match tried {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(failure)) => Some(failure),
@@ -193,10 +197,10 @@ impl Joins {
                     }
                     return Err(Refusal::failed(failure));
                 }
-                // The job was cancelled for the exit of an earlier run, so retry.
+                // The exit event of the container's previous run arrived late and cancelled this job, so retry.
                 (Some(current), None) => container = current,
                 // The container's own command ran and exited.
-                (None, _) if is_released => return Ok(()),
+                (None, _) if may_have_run => return Ok(()),
                 (None, failure) => {
                     return Err(Refusal::failed(failure.unwrap_or_else(|| ENDED.to_owned())));
                 }
@@ -205,7 +209,7 @@ impl Joins {
     }
 
     /// Waits for a pending attachment of a container. Its result is reported elsewhere.
-    pub(super) async fn settled(&self, id: &str) {
+    pub(super) async fn wait_for_attempt(&self, id: &str) {
         let progress = self.jobs().by_id.get(id).map(|job| job.progress.clone());
         if let Some(mut progress) = progress {
             // The job may be cancelled instead.
@@ -242,8 +246,9 @@ impl Joins {
 }
 
 impl Attacher {
-    /// Returns an error message if, after half of `limit`, there are no addresses because passphrases differ. A peer that is
-    /// merely absent may still come, so containers keep waiting for it.
+    /// Completes with an error message if, after half of `limit`, IPAM has no addresses because peers have different
+    /// passphrases. Otherwise it never completes: a peer that is merely absent may still connect, so containers keep
+    /// waiting for it.
     async fn passphrase_mismatch(&self, limit: Option<Duration>) -> String {
         if let Some(limit) = limit {
             tokio::time::sleep(limit / 2).await;
@@ -297,7 +302,7 @@ impl Attacher {
         container: &Container,
         addresses: Vec<Ipv4Addr>,
     ) -> Result<(), String> {
-        if container.joins_beside() {
+        if container.keeps_own_networks() {
             return self
                 .projects
                 .enter_project(container)
@@ -313,7 +318,8 @@ impl Attacher {
         Ok(())
     }
 
-    /// Reserves addresses, prepares the names, and then releases the container.
+    /// Reserves addresses, prepares the names, and then adds the interface, which lets the wait program start the
+    /// container's own command.
     async fn try_to_join(
         &self,
         container: &Container,
@@ -346,7 +352,7 @@ impl Attacher {
                     .await
             };
             match reserved.await {
-                // An address may be named in both families.
+                // The container may request the same address twice, in its IPv4 and its IPv6 form.
                 Ok(reserved) if reserved.cidrs.iter().all(|cidr| cidrs.contains(cidr)) => {}
                 Ok(reserved) => cidrs.extend(reserved.cidrs),
                 Err(error) if has_ended(&error) => return Err(ENDED.to_owned()),
@@ -370,7 +376,7 @@ impl Attacher {
 
         let added = async {
             let target = self.endpoints.locate(&container.id).await?;
-            reporter.send_modify(|progress| progress.is_released = true);
+            reporter.send_modify(|progress| progress.may_have_run = true);
             self.endpoints.add(&target, request).await
         };
         match added.await {
@@ -380,7 +386,8 @@ impl Attacher {
                 }
                 Ok(())
             }
-            // Once released, the command may exit before the attachment is complete.
+            // The container's command starts as soon as it has the interface, and may exit before the attachment is
+            // complete.
             Err(error) if has_ended(&error) => Ok(()),
             Err(error) => Err(error.to_string()),
         }
@@ -430,9 +437,12 @@ mod tests {
     #[tokio::test]
     async fn who_joined_and_ended_is_remembered_by_its_process() {
         let mut jobs = Jobs::default();
-        for (id, pid, is_released) in [("quick", 7, true), ("late", 8, false)] {
+        for (id, pid, may_have_run) in [("quick", 7, true), ("late", 8, false)] {
             let tried = None;
-            let (_, progress) = watch::channel(Progress { is_released, tried });
+            let (_, progress) = watch::channel(Progress {
+                may_have_run,
+                tried,
+            });
             let _task = Tasks::default().spawn("nothing", async {});
             let job = Job {
                 pid,

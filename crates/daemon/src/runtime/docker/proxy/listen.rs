@@ -21,7 +21,7 @@ use crate::base::task::pass_panic_on;
 use crate::http::listen::{self, Listener};
 use crate::runtime::docker::activation::EngineSocket;
 use crate::runtime::docker::client::Halves;
-use crate::runtime::docker::proxy_access::{Access, Follower, RETRY_PAUSE, TcpPorts};
+use crate::runtime::docker::proxy_access::{Access, AccessTracker, RETRY_PAUSE, TcpPorts};
 
 /// The connection limit of one listener. Streams of logs and events may last for days.
 const CONNECTIONS_MAX: usize = 4096;
@@ -42,9 +42,10 @@ pub(super) struct Sockets {
     /// The listeners; each TCP listener with its access policy.
     pub(super) listeners: Vec<(Listener, Option<watch::Receiver<Access>>)>,
     addresses: Vec<String>,
+    /// The paths of the Unix sockets.
     pub(super) files: Vec<PathBuf>,
-    /// `None` without a TCP listener.
-    pub(super) access: Option<Follower>,
+    /// Keeps the access policy of the TCP listeners up to date; `None` if there are none.
+    pub(super) access: Option<AccessTracker>,
 }
 
 impl Sockets {
@@ -60,7 +61,7 @@ impl Sockets {
             access: None,
         };
         if options.has_tcp_port() {
-            let access = Follower::new(&options.tls, engine.cloned()).await;
+            let access = AccessTracker::new(&options.tls, engine.cloned()).await;
             sockets.access = Some(access.context("Could not start proxy")?);
         }
 
@@ -164,6 +165,7 @@ pub(super) async fn serve(
     }
 }
 
+/// Serves one connection. `access` is the access policy of a TCP listener, and `None` for a Unix socket.
 async fn serve_client(
     changes: Arc<Changes>,
     halves: Halves,

@@ -12,13 +12,14 @@ const PIECE_BYTES: usize = 64 << 10;
 /// The budget of all connections for the growth of their read buffers, and for bodies that are being read, in bytes.
 static BUDGET: Semaphore = Semaphore::const_new(128 << 20);
 
-/// The part of a budget that one buffer holds. The first [`PIECE_BYTES`] are free, so ordinary messages always pass.
-struct Share {
+/// The part of a memory budget that one buffer has reserved. The first [`PIECE_BYTES`] are not counted, so ordinary
+/// messages always pass.
+struct BudgetLease {
     budget: &'static Semaphore,
     held: Option<SemaphorePermit<'static>>,
 }
 
-impl Share {
+impl BudgetLease {
     const fn new(budget: &'static Semaphore) -> Self {
         Self { budget, held: None }
     }
@@ -43,7 +44,7 @@ impl Share {
 pub(super) struct Source {
     reader: Box<dyn AsyncRead + Send + Unpin>,
     buffer: Vec<u8>,
-    share: Share,
+    lease: BudgetLease,
     /// The bounds of the bytes that were read but not consumed yet.
     start: usize,
     end: usize,
@@ -57,7 +58,7 @@ impl Source {
         Self {
             reader,
             buffer: vec![0; PIECE_BYTES],
-            share: Share::new(&BUDGET),
+            lease: BudgetLease::new(&BUDGET),
             start: 0,
             end: 0,
         }
@@ -90,7 +91,7 @@ impl Source {
             self.end -= self.start;
             self.start = 0;
             if self.end * 2 > self.buffer.len() {
-                self.share.cover(self.buffer.len() * 2)?;
+                self.lease.cover(self.buffer.len() * 2)?;
                 self.buffer.resize(self.buffer.len() * 2, 0);
             }
         }
@@ -128,14 +129,14 @@ impl Source {
         bytes_max: usize,
     ) -> io::Result<Option<Vec<u8>>> {
         let mut body = Vec::new();
-        let mut share = Share::new(self.share.budget);
+        let mut lease = BudgetLease::new(self.lease.budget);
         loop {
             let read = rest.read(self.bytes(), |content| body.extend_from_slice(content));
             self.consume(read.map_err(io::Error::other)?);
             if body.len() > bytes_max {
                 return Ok(None);
             }
-            share.cover(body.len())?;
+            lease.cover(body.len())?;
             if rest.is_over() {
                 return Ok(Some(body));
             }
@@ -220,7 +221,7 @@ mod tests {
     async fn large_messages_share_a_budget_and_small_ones_need_none() {
         static SMALL_BUDGET: Semaphore = Semaphore::const_new(3 * PIECE_BYTES);
         let source = || Source {
-            share: Share::new(&SMALL_BUDGET),
+            lease: BudgetLease::new(&SMALL_BUDGET),
             ..Source::new(Box::new(tokio::io::repeat(b'x')))
         };
         let body = async |length: usize| {

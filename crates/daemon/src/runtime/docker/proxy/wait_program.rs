@@ -82,7 +82,8 @@ impl WaitPrograms {
     }
 
     fn admit_user(&self, uid: u32) -> io::Result<()> {
-        // Until now, the directory alone has kept the state and its lock private.
+        // So far, only the mode of the directory has kept the state file and the lock file private. Restrict their own
+        // modes before the user may enter the directory.
         for entry in fs::read_dir(&self.state_dir)?.flatten() {
             let is_shared = entry
                 .metadata()
@@ -114,20 +115,23 @@ impl WaitPrograms {
 }
 
 /// The directories in which containers created by Weave Net find the wait program.
-pub(super) struct Foreign {
+pub(super) struct WeaveNetPrograms {
+    /// Each directory, with the name of the Weft directory whose program it gets.
     pub(super) directories: Vec<(PathBuf, String)>,
     pub(super) multicast_route: bool,
 }
 
-impl Foreign {
+impl WeaveNetPrograms {
+    /// Periodically reinstalls the programs that are missing.
     pub(super) async fn keep(self: Arc<Self>) {
         loop {
             tokio::time::sleep(CHECK_PERIOD).await;
-            self.put_back();
+            self.reinstall_missing();
         }
     }
 
-    pub(super) fn put_back(&self) {
+    /// Reinstalls the program in each directory that has lost it.
+    pub(super) fn reinstall_missing(&self) {
         self.install(|directory| !directory.join("w").exists());
     }
 

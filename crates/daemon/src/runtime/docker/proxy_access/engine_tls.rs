@@ -48,8 +48,8 @@ pub(super) async fn inspect(socket: Option<EngineSocket>) -> anyhow::Result<Engi
     task::run_blocking(move || behind_socket(socket.path(), listener)).await
 }
 
-/// Inspects an Engine reached by TCP. It uses no TLS, because Weft's client has none. The TLS settings of a local
-/// Engine still apply, as they show what this host requires.
+/// Inspects an Engine reached by TCP. That connection has no TLS, because Weft's client does not support it. If an
+/// Engine on this host uses TLS, its settings still apply, as they show what this host requires.
 fn behind_tcp() -> anyhow::Result<Engine> {
     let local: anyhow::Result<Vec<_>> = local_engines().into_iter().map(inspect_process).collect();
     let remote = Engine {
@@ -118,6 +118,7 @@ fn strings(pid: u32, file: &str) -> anyhow::Result<Vec<String>> {
     Ok(text.split_terminator('\0').map(str::to_owned).collect())
 }
 
+/// Returns an environment variable of a process, unless it is empty.
 fn variable(pid: u32, name: &str) -> Option<String> {
     let value = |entry: &String| Some(entry.strip_prefix(name)?.strip_prefix('=')?.to_owned());
     strings(pid, "environ")
@@ -127,6 +128,7 @@ fn variable(pid: u32, name: &str) -> Option<String> {
         .filter(|value| !value.is_empty())
 }
 
+/// Reads the TLS settings of a `dockerd` process from its command line, environment and `daemon.json`.
 fn inspect_process(pid: u32) -> anyhow::Result<Engine> {
     let id = Pid::from_raw(pid.cast_signed()).context("the process has no ID")?;
     // Opened first, so that the caller notices if the process ends while it is read.
@@ -181,7 +183,8 @@ fn inspect_process(pid: u32) -> anyhow::Result<Engine> {
     Ok(Engine { process, tls })
 }
 
-/// Reads `daemon.json` as a process sees it, also through absolute symbolic links. Also returns the Unix time of its last change.
+/// Reads `daemon.json` as a process sees it, also through absolute symbolic links. Also returns the Unix time of its
+/// last change.
 fn read_as(pid: u32, path: &Path) -> std::io::Result<(Vec<u8>, Duration)> {
     let root = File::open(format!("/proc/{pid}/root")).map_err(std::io::Error::other)?;
     let directory =

@@ -127,7 +127,8 @@ fn is_about_ca_flag(error: &Error) -> bool {
         if other.0.downcast_ref() == Some(&webpki::Error::CaUsedAsEndEntity))
 }
 
-/// Returns a copy that differs in one byte. If that was not the flag, rustls refuses the copy as it did the original.
+/// Returns a copy of a certificate with `CA:FALSE`, which differs in one byte. The byte is found by a pattern search.
+/// If that finds the wrong byte, rustls refuses the copy as it did the unchanged certificate.
 fn without_ca_flag(der: &[u8]) -> Option<Vec<u8>> {
     let flag_at = |start: usize| {
         let rest = der[start..].strip_prefix(&BASIC_CONSTRAINTS)?;
