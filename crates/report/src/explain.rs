@@ -1,8 +1,10 @@
 //! The conclusions and the text of `weft explain`.
 //!
-//! Probes are recorded at nine points, and each step of the path belongs to the stretch before one of them. A step has passed if
-//! a probe was seen behind it. It is blamed only if it has a fault that was observed, or if it is alone in the stretch in which
-//! the probes vanished. A cause that was not observed is never more than a guess.
+//! Probes are recorded at nine points on the way to the destination and back. A *stretch* is the
+//! part of the path between two consecutive points, and each step belongs to one stretch. A step
+//! has passed if a probe was seen at a later point. A step is blamed only if a fault was observed
+//! in it, or if it is the only step that can lose packets in the stretch where the probes vanished.
+//! A cause that was not observed is never more than a guess.
 
 pub mod addresses;
 pub mod dns;
@@ -22,7 +24,7 @@ pub struct Evidence {
     pub ends: [End; 2],
     /// Whether both are on one host.
     pub is_local: bool,
-    /// The hops there, and those back.
+    /// The hops to the destination, and the hops of the reply.
     pub legs: [Vec<Leg>; 2],
     /// The port that was tried.
     pub port: Option<Port>,
@@ -47,7 +49,7 @@ pub struct End {
     pub is_absent: bool,
     /// The interface through which this host reaches the address outside Weft, although it is in Weft's range.
     pub lan_interface: Option<String>,
-    /// A sentence that says so, if the address belongs to a host that is lost or stopped.
+    /// If the address belongs to a host that is lost or stopped: a sentence that reports this.
     pub absence: Option<String>,
     /// The health conditions of its host.
     pub troubles: Vec<Trouble>,
@@ -79,7 +81,8 @@ pub enum Next {
 const SOURCE: usize = 0;
 const DESTINATION: usize = 1;
 
-/// The points at which probes are recorded: the end, the place there, and whether it is the reply. The source's socket is the last.
+/// The points at which probes are recorded: the end, the place there, and whether it is the reply.
+/// The source's socket is a ninth point, which is not in this list.
 const POINTS: [(usize, Place, bool); 8] = [
     (SOURCE, Place::Container, false),
     (SOURCE, Place::Tunnels, false),
@@ -115,6 +118,8 @@ const fn first_point_of(end: usize) -> usize {
 type Track = [Option<bool>; SOCKET + 1];
 
 impl Evidence {
+    /// Returns the kind of probe that was asked for: one to the port if a port was given, and
+    /// otherwise an ICMP echo.
     fn main_probe(&self) -> Packet {
         if self.port.is_some() {
             Packet::Port
@@ -128,6 +133,7 @@ impl Evidence {
         self.legs.iter().flatten().filter_map(steps::loss)
     }
 
+    /// Returns whether the probe of the port was refused.
     fn is_refused(&self) -> bool {
         self.probed.as_ref().is_some_and(|probed| probed.is_refused)
     }
@@ -154,7 +160,8 @@ impl Evidence {
         track
     }
 
-    /// Returns the track that decides: that of the main probe, or of ARP where the probe had to wait for that.
+    /// Returns the track on which the verdict is based: that of the main probe, or that of ARP if
+    /// the probe never left because ARP got no reply.
     fn deciding_track(&self) -> Track {
         let mut track = self.track(self.main_probe());
 
@@ -169,7 +176,9 @@ impl Evidence {
                 return arp;
             }
 
-            // A frame for another MAC address is flooded, so it gets far and is useless.
+            // The bridge floods a frame that has a wrong destination MAC address. The frame is then
+            // seen at later points although the other end does not accept it, so those sightings do
+            // not count.
             let mut ends = [SOURCE, DESTINATION].into_iter();
             if let Some(end) = ends.find(|end| self.wrong_mac(*end).is_some()) {
                 track[first_point_of(end)..].fill(Some(false));
@@ -298,6 +307,7 @@ pub fn judge(evidence: &Evidence) -> Explanation {
     }
 }
 
+/// Returns the overall verdict and its sentence. `first` is as in [`find_stop`].
 fn summarise(
     evidence: &Evidence,
     steps: &[Step],

@@ -10,7 +10,7 @@ use std::fmt;
 use api::report::Trouble;
 pub use catalogue::{Kind, Severity};
 
-/// How many conditions of one kind are listed. One more entry counts the rest.
+/// How many conditions of one kind are shown. One more entry counts the rest.
 const LISTED_MAX: usize = 3;
 
 /// A condition that was found. It is displayed as `evidence; remedy`.

@@ -44,7 +44,8 @@ pub fn some_of(names: &[&str]) -> String {
     }
 }
 
-/// Returns the checks for all hosts. The first host is this one, whose conditions another check shows.
+/// Returns the checks for all hosts. The first of `hosts` is this host. Its conditions are left
+/// out, because the daemon check shows them.
 pub fn checks(hosts: &[Host]) -> Vec<Check> {
     let answered = Vec::from_iter(
         hosts
@@ -91,6 +92,8 @@ fn check(name: &str, note: String) -> Check {
     }
 }
 
+/// Returns a line with the version of each host, or one line for each version if there are many
+/// hosts.
 fn versions(answered: &[&Host]) -> Vec<Check> {
     if answered.len() > LISTED_MAX {
         let groups = group(answered, |host| Some(version(host))).into_iter();
@@ -133,7 +136,8 @@ fn findings(hosts: &[Host]) -> Vec<Trouble> {
         });
         let silence = match host.state {
             HostState::NoAnswer => Some("did not answer".to_owned()),
-            // Unless this host reports the loss, the operator has acknowledged it.
+            // If this host has no `peer-lost` condition, the operator has acknowledged the loss, so
+            // it is no finding.
             HostState::Lost
                 if !own
                     .troubles

@@ -156,6 +156,7 @@ pub fn explanation(explanation: &Explanation) -> String {
     lines.join("\n") + "\n"
 }
 
+/// Returns the lines that say what the policies of one end do in this direction.
 fn side(direction: &str, end: &End) -> Vec<String> {
     let Some(pod) = &end.pod else {
         return vec![format!(

@@ -7,7 +7,8 @@ use api::report::Router;
 /// The reason of most peers in a sparse mesh. It is normal, so lists count these peers instead of naming them.
 pub(crate) const ON_DEMAND: &str = "on-demand";
 
-/// Returns the sentence for a reason's word. A word of a later release stands for itself.
+/// Returns the explanation of a relay reason. An unknown reason, from a later release, is returned
+/// unchanged.
 pub(crate) fn explain(word: &str) -> &str {
     match word {
         "searching" => "a direct path is being tried",

@@ -73,14 +73,15 @@ impl SharedSetting {
         all.find(|setting| setting.flag() == flag)
     }
 
-    /// Returns the flags of those that must be the same on all hosts that have the feature.
+    /// Returns the flags of the settings that must be the same on all hosts that have the feature.
     pub fn required() -> impl Iterator<Item = &'static str> {
         let all = Self::ALL.iter();
         all.filter(|setting| setting.sharing() == Sharing::Required)
             .map(|setting| setting.flag())
     }
 
-    /// Returns whether a host that has it off leaves it out of its profile. Earlier releases take its presence for "on".
+    /// Returns whether a host omits this setting from those that it reports to its peers while the
+    /// setting is off. Earlier releases treat any reported value as "on".
     pub const fn is_omitted_if_off(self) -> bool {
         matches!(self, Self::Ipv6Prefix | Self::Policy | Self::ShareLabels)
     }

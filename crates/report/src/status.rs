@@ -288,6 +288,7 @@ fn arrow(outbound: bool) -> &'static str {
     if outbound { "->" } else { "<-" }
 }
 
+/// Returns the word for a feature that is on or off.
 fn switched(on: bool) -> &'static str {
     if on { "enabled" } else { "disabled" }
 }
@@ -300,6 +301,7 @@ fn list(items: &[String]) -> String {
     }
 }
 
+/// Formats the range of protocol versions that the router accepts.
 fn versions(router: &Router) -> String {
     let low = router.protocol_min_version;
     let high = router.protocol_max_version;

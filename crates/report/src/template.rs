@@ -294,7 +294,7 @@ impl<'a> Run<'a> {
             }
         };
 
-        let found = follow(value, path)?;
+        let found = resolve_fields(value, path)?;
         found.map(|value| self.copy(value)).transpose()
     }
 
@@ -313,8 +313,9 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Follows field names. A missing key of a map has no value; a missing field of a struct is an error.
-fn follow<'v, 'a>(
+/// Looks up a path of field names. A missing key of a map has no value; a missing field of a struct
+/// is an error.
+fn resolve_fields<'v, 'a>(
     mut value: &'v Value<'a>,
     path: &[String],
 ) -> Result<Option<&'v Value<'a>>, ExecError> {

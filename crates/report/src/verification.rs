@@ -68,25 +68,25 @@ pub fn failure(seen: &Verification) -> Option<Failure> {
             .filter(|connection| !connection.encrypted)
     };
 
-    let why_clear = if plain().next().is_some() {
+    let plaintext_hint = if plain().next().is_some() {
         "connections are encrypted only with a passphrase, and not between hosts that list each other in --trusted-subnets"
     } else {
         "this traffic should be encrypted: check the bridge for a network interface or tunnel that Weft did not add ('bridge link'); if there is none, report this as described in SECURITY.md"
     };
 
     let (code, error, hint) = if !seen.leaks.is_empty() {
-        let places = some(seen.leaks.iter().map(|leak| match &leak.address {
+        let places = join_first_few(seen.leaks.iter().map(|leak| match &leak.address {
             Some(address) => format!("to {address} by {}", leak.interface),
             None => format!("out of {}", leak.interface),
         }));
         let error = format!("NOT ENCRYPTED: marked frames were sent in plaintext {places}");
-        ("in-clear", error, why_clear)
+        ("in-clear", error, plaintext_hint)
     } else if plain().next().is_some() {
-        let peers = some(plain().map(|connection| connection.peer.to_string()));
+        let peers = join_first_few(plain().map(|connection| connection.peer.to_string()));
         let error = format!("NOT ENCRYPTED: the tunnel to {peers} is unencrypted");
-        ("in-clear", error, why_clear)
+        ("in-clear", error, plaintext_hint)
     } else if unseen().next().is_some() {
-        let peers = some(unseen().map(|connection| connection.peer.to_string()));
+        let peers = join_first_few(unseen().map(|connection| connection.peer.to_string()));
         let error = format!("not verified: no marked frames were seen leaving for {peers}");
         let hint = "check the tunnel with 'weft ping PEER'; if it is very busy, try again; packets that this host redirects are not recognised";
         ("not-seen", error, hint)
@@ -109,7 +109,7 @@ pub fn failure(seen: &Verification) -> Option<Failure> {
 }
 
 /// Joins the first few items, and says how many are left out.
-pub fn some(mut all: impl Iterator<Item = String>) -> String {
+pub fn join_first_few(mut all: impl Iterator<Item = String>) -> String {
     let first: Vec<_> = all.by_ref().take(NAMED_MAX).collect();
     match all.count() {
         0 => first.join(", "),

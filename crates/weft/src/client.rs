@@ -110,7 +110,8 @@ pub(crate) struct Client {
     waits_for: Option<&'static str>,
 }
 
-/// Returns whether Weave Net has refused a route that only Weft has. Only root can find its process.
+/// Returns whether Weave Net has refused a route that only Weft has. Only root can find Weave Net's
+/// process, so Go's 404 text is recognised too.
 fn is_from_weave_net(response: &Response) -> bool {
     let is_from_go = response.body.starts_with("404 page not found") && !has_socket();
     response.status == 404 && (is_from_go || weave_net::is_running())
@@ -280,6 +281,7 @@ impl Client {
         Failure::exit(self.codes.not_found, "")
     }
 
+    /// Converts a request error to a failure that says why the daemon cannot be reached.
     fn unreachable(&self, error: &RequestError) -> Failure {
         let program = self.program;
         let message = match connect_error(error) {

@@ -82,11 +82,11 @@ impl<'a> Options<'a> {
         path.filter(|_| !self.is_password_given())
     }
 
-    /// Returns the absolute path of the passphrase's file, if that can be read again.
+    /// Returns the absolute path of the passphrase file, if the file can be read again.
     pub(crate) fn password_file(&self) -> Option<String> {
         match self.password_file_flag()? {
             "-" => variables::read(variables::LAUNCHED_PASSWORD_FILE),
-            path => passphrase::lasting_path(path),
+            path => passphrase::rereadable_path(path),
         }
     }
 

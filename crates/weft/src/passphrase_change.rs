@@ -70,6 +70,8 @@ pub(crate) fn expel(client: &Client, args: &ExpelArgs) -> Outcome {
     change(client, &args.change, Some(&args.peer))
 }
 
+/// Changes the passphrase on this host and the named ones, and locks out the `expelled` peer if
+/// there is one.
 fn change(client: &Client, args: &ChangeArgs, expelled: Option<&str>) -> Outcome {
     linux::system::proc::disable_core_dumps()
         .context("keeping the passphrase out of core dumps")?;
@@ -200,7 +202,8 @@ fn start_agents(client: &Client, args: &ChangeArgs, salt: &str) -> anyhow::Resul
     if need_root(client.program).is_ok() && Lock::holder(&state_dir()).is_some() {
         let mut command =
             Command::new(std::env::current_exe().context("locating the weft binary")?);
-        // The operator's own login does not carry the passphrase.
+        // The local agent gets the passphrase through a pipe. Hide the operator's own ssh session
+        // from it, so that it does not refuse a login through the Weft network.
         command.env(SSH_CONNECTION, "none");
         hosts.add(None, command, salt);
     }
@@ -222,6 +225,8 @@ fn start_agents(client: &Client, args: &ChangeArgs, salt: &str) -> anyhow::Resul
 }
 
 impl Hosts {
+    /// Starts an agent with `command` and asks it to describe its host, which then becomes a member
+    /// or is recorded as missed.
     fn add(&mut self, destination: Option<&String>, command: Command, salt: &str) {
         let addresses = destination
             .map(|destination| addresses_of(host_part(destination)))
@@ -286,7 +291,7 @@ fn addresses_of(host: &str) -> Vec<IpAddr> {
         .collect()
 }
 
-/// Lists these peers too, except those that are already listed by their host name or address.
+/// Adds `peers` to `missed`, except those that are already listed by their host name or address.
 fn add_missed(missed: &mut Vec<Missed>, members: &[Member], peers: &[Peer], reason: &str) {
     for peer in peers {
         let neighbours = members.iter().flat_map(|member| &member.survey.neighbours);

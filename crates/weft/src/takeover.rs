@@ -75,7 +75,8 @@ pub(crate) fn takeover(client: &Client, args: &TakeoverArgs) -> Outcome {
     } else if journal.done == steps.len() || Lock::holder(&state_dir()).is_some() {
         (journal.done..steps.len()).collect()
     } else {
-        // Repeat every step except a completed first one, which needs the passphrase. The journal does not have that.
+        // Repeat every step, except the first if it is complete. That step needs the passphrase,
+        // which the journal does not store.
         (journal.done.min(1)..steps.len()).collect()
     };
 

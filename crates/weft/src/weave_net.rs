@@ -33,7 +33,8 @@ pub(crate) fn migration_hint(program: CalledAs) -> String {
 /// The name of the lock in the state directory that a takeover holds.
 pub(crate) const TAKEOVER_LOCK: &str = "weft.takeover.lock";
 
-/// Fails during a takeover. A unit runs its `weave stop` when the takeover stops the router, and that must not reach Weft.
+/// Fails during a takeover. When the takeover stops the router, Weave Net's systemd unit runs its
+/// `weave stop`. That command must not stop Weft.
 pub(crate) fn refuse_during_takeover() -> anyhow::Result<()> {
     match Lock::holder_named(&variables::state_dir(), TAKEOVER_LOCK) {
         Some(pid) => anyhow::bail!(

@@ -2,7 +2,8 @@
 
 use api::v1::explain::{Explanation, Step, Verdict};
 
-/// Joins the explanations for the addresses of a name. The first is the closest one's, and `untried` more were left out.
+/// Joins the explanations for the addresses of a name. The first of `paths` is for the closest
+/// address, and `untried` more addresses were left out.
 ///
 /// A replica that stops the probes decides the result. An IPv6 address beside IPv4 ones gives only a warning, because most
 /// clients then try IPv4.

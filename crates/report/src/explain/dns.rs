@@ -51,7 +51,7 @@ impl NameTest {
         path
     }
 
-    /// Returns the explanation for a name that has given no address to follow.
+    /// Returns the explanation for a name that has given no address to probe.
     pub fn alone(&self, source: &End, port: Option<Port>) -> Explanation {
         let step = self.step(&source.address);
         let summary = if step.result == Verdict::Stopped {
@@ -116,6 +116,7 @@ impl NameTest {
         }
     }
 
+    /// Returns the verdict on a lookup, and a description of the response.
     fn observation(&self, resolved: &Resolved) -> (Verdict, String) {
         let name = &self.name;
         let server = &resolved.resolver;
@@ -153,6 +154,7 @@ impl NameTest {
         (Verdict::Stopped, failure)
     }
 
+    /// Returns the probable cause of a failed lookup, if there is one.
     fn guess(&self, resolved: &Resolved) -> Option<String> {
         let is_lost = matches!(resolved.answer, Answer::Timeout | Answer::Unreachable(_));
         if resolved.is_weft {
@@ -165,7 +167,7 @@ impl NameTest {
                     .to_owned(),
             )
         } else {
-            // Docker's resolver in the container passes queries on to Weft's.
+            // Docker's resolver in the container forwards queries to Weft's DNS server.
             let is_relay =
                 resolved.resolver.starts_with("127.") && resolved.answer != Answer::NoSuchName;
             (is_relay && !resolved.silent_upstream.is_empty()).then(|| {

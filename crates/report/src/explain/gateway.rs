@@ -24,7 +24,7 @@ const HINDRANCES: [Kind; 3] = [
 pub struct Gateway {
     /// The path from the container to it, if it is reached through Weft's interface.
     pub path: Option<Evidence>,
-    /// What it does with the packets, if a host has told.
+    /// What it does with the packets, if its host has reported that.
     pub forwarding: Option<Forwarding>,
 }
 
@@ -120,6 +120,8 @@ pub fn judge(evidence: &Evidence, end: usize, gateway: &Gateway) -> Explanation 
     }
 }
 
+/// Returns the summary for a path on which no step has stopped the packets: how far it could be
+/// examined.
 fn how_far(near: &End, far: &End, end: usize, gateway: &Gateway) -> String {
     let near = &near.address;
     let far = &far.address;
@@ -149,6 +151,7 @@ fn step(kind: &str, at: &str, result: Verdict, detail: String) -> Step {
     }
 }
 
+/// Changes the verdict of a step that has stopped the probes, or was not reached, to unknown.
 fn undecided(step: Step) -> Step {
     match step.result {
         Verdict::Stopped | Verdict::NotReached => Step {

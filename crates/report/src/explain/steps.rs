@@ -19,20 +19,21 @@ const PROBES_PER_NOTICEABLE_LOSS: u32 = 25;
 /// An observation, and a guess at its cause.
 type Finding = (String, Option<String>);
 
-/// A step that has not been judged yet.
+/// A step of the path that has no verdict yet.
 pub(super) struct Draft {
     pub(super) step: Step,
-    /// The point that follows it.
+    /// The index in a [`Track`] of the first recording point after this step.
     pub(super) stretch: usize,
     /// What was found wrong with it.
     pub(super) fault: Option<Finding>,
     /// Whether that fault counts even if probes pass.
     pub(super) is_fatal: bool,
-    /// Whether it was found in order, and probes could add nothing to that.
+    /// Whether the step was inspected and is correct, and probes could add nothing to that.
     pub(super) is_verified: bool,
     /// Whether its host could not be asked about it.
     pub(super) is_unseen: bool,
-    /// What to say if the probes vanish in it. Without this, it cannot lose any unnoticed.
+    /// What to report if the probes vanish in this step. `None` means that the step cannot drop
+    /// probes without an observed fault.
     pub(super) loss: Option<Finding>,
 }
 
@@ -57,7 +58,7 @@ fn draft(stretch: usize, kind: &str, at: &str, detail: String) -> Draft {
 }
 
 impl Draft {
-    /// Returns the step as it stands without any probes.
+    /// Returns the step with the verdict that follows from inspection alone, without any probes.
     pub(super) fn without_probes(self) -> Step {
         let mut step = self.step;
         if let Some((detail, guess)) = self.fault {
@@ -70,6 +71,8 @@ impl Draft {
         step
     }
 
+    /// Marks the step as faulty, with its detail as the observation and `guess` as the probable
+    /// cause.
     fn failing(self, guess: Option<&str>) -> Self {
         Self {
             fault: Some((self.step.detail.clone(), guess.map(str::to_owned))),
@@ -91,6 +94,7 @@ impl Draft {
         }
     }
 
+    /// Sets what to report if the probes vanish in this step.
     fn losing(self, observation: String, guess: String) -> Self {
         Self {
             loss: Some((observation, Some(guess))),
@@ -141,6 +145,7 @@ pub(super) fn all(evidence: &Evidence) -> Vec<Draft> {
     steps
 }
 
+/// Returns the step for the interface of one end.
 pub(super) fn interface(stretch: usize, end: &End) -> Draft {
     let step = |detail| draft(stretch, "interface", &end.address, detail);
 
@@ -196,6 +201,7 @@ pub(super) fn interface(stretch: usize, end: &End) -> Draft {
     }
 }
 
+/// Returns the step for the route from `end` to `other`, if the interface of `end` is known.
 fn subnet(stretch: usize, end: &End, other: &End) -> Option<Draft> {
     let interface = end.interface.as_ref()?;
     let other = &other.address;
@@ -247,6 +253,7 @@ fn misdirected(evidence: &Evidence, end: usize, kind: &str) -> Option<Draft> {
     )
 }
 
+/// Returns the step in which the probes leave the source container.
 fn send(evidence: &Evidence) -> Draft {
     let from = &evidence.ends[SOURCE].address;
     misdirected(evidence, SOURCE, "send").unwrap_or_else(|| {
@@ -263,6 +270,7 @@ fn send(evidence: &Evidence) -> Draft {
     })
 }
 
+/// Returns the step in which the destination receives the probes and replies.
 fn answer(evidence: &Evidence) -> Draft {
     let to = &evidence.ends[DESTINATION].address;
     let step = draft(
@@ -365,6 +373,8 @@ fn between(evidence: &Evidence, from: usize) -> Vec<Draft> {
     steps
 }
 
+/// Returns the step for the source's egress policy or the destination's ingress policy, as `side`
+/// selects.
 pub(super) fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option<Draft> {
     let policy = evidence.policy.as_ref()?;
     let (end, direction) = [(&policy.from, "egress"), (&policy.to, "ingress")][side];
@@ -410,6 +420,7 @@ pub(super) fn policy(evidence: &Evidence, stretch: usize, side: usize) -> Option
     }
 }
 
+/// Returns the step across the bridge on the host of one end. `way` describes the direction.
 fn bridge(evidence: &Evidence, stretch: usize, end: usize, way: &str) -> Option<Draft> {
     let End { host, troubles, .. } = &evidence.ends[end];
     let host = host.as_ref()?;
@@ -472,6 +483,7 @@ fn label(peer: &api::ping::Peer) -> &str {
     }
 }
 
+/// Returns the step for one hop towards the host `goal`.
 fn tunnel(stretch: usize, leg: &Leg, goal: &str) -> Draft {
     let Leg { host, next } = leg;
     let step = |detail| draft(stretch, "tunnel", host, detail);

@@ -37,6 +37,7 @@ struct Owner<'a> {
     name: &'a str,
     nickname: &'a str,
     addresses: u64,
+    /// Whether the peer is in the topology. If not, it is shown as unreachable.
     is_known: bool,
 }
 
@@ -56,6 +57,7 @@ fn owners<'a>(ipam: &'a Ipam, us: &str) -> Vec<Owner<'a>> {
     owners.into_values().collect()
 }
 
+/// Appends a line for each conflict or other problem of address allocation.
 pub(super) fn troubles(text: &mut String, ipam: &Ipam) {
     if let Some(clone) = &ipam.clone {
         let _ = writeln!(text, "{clone}");

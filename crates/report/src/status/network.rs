@@ -32,7 +32,8 @@ pub fn network(status: &Status, hosts: &[Host]) -> String {
         }
     }
 
-    // A peer can have several entries, of which that of its link is the first.
+    // A peer can have several entries, and its actual connection comes first. Reversing the order
+    // makes that entry win in the map.
     let named = status.connections.iter().rev();
     let links = BTreeMap::from_iter(named.filter_map(|link| Some((link.name.as_ref()?, link))));
 

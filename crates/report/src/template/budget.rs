@@ -37,7 +37,9 @@ pub(super) fn cut(mut text: String) -> String {
 
 /// What is left of the work and the time of one rendering.
 pub(super) struct Budget<'a> {
+    /// The remaining work, in bytes.
     left: Cell<usize>,
+    /// Returns false once the deadline has passed.
     in_time: &'a dyn Fn() -> bool,
 }
 

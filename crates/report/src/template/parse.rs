@@ -53,7 +53,7 @@ pub(super) struct Pipeline {
     pub(super) variables: Vec<String>,
     /// Whether `=` was written instead of `:=`.
     pub(super) assigns: bool,
-    /// At least one.
+    /// The commands, of which there is at least one.
     pub(super) commands: Vec<Command>,
 }
 
@@ -359,6 +359,7 @@ fn quoted(chars: &mut Peekable<CharIndices<'_>>) -> Result<String, ParseError> {
     }
 }
 
+/// Parses the hexadecimal digits of a `\x`, `\u` or `\U` escape.
 fn code(chars: &mut Peekable<CharIndices<'_>>, digits: usize) -> Result<char, ParseError> {
     let hex: String = chars.by_ref().take(digits).map(|(_, c)| c).collect();
     u32::from_str_radix(&hex, 16)
@@ -402,6 +403,7 @@ impl Parser {
         Ok((nodes, None))
     }
 
+    /// Parses an `if`, `with` or `range` up to its `end`. `tokens` are those after the keyword.
     fn block(&mut self, word: &str, tokens: &[Token]) -> Result<Node, ParseError> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
@@ -486,6 +488,7 @@ fn pipeline(tokens: &[Token], is_range: bool) -> Result<Pipeline, ParseError> {
     Ok(parsed)
 }
 
+/// A position in the tokens of one action, and the depth of the parentheses there.
 struct Cursor<'a> {
     tokens: &'a [Token],
     at: usize,

@@ -21,8 +21,8 @@ pub(crate) fn rewrite(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()
     set_owner(&target, &former, mode)
 }
 
-/// Swaps the contents of two files in one step; the first keeps its owner and permissions as in [`rewrite`]. This fails across file
-/// systems, and on some, such as NFS.
+/// Swaps two files atomically with `RENAME_EXCHANGE`. The path `first` keeps its owner and
+/// permissions as in [`rewrite`]. This fails across file systems, and on some, such as NFS.
 pub(crate) fn exchange(first: &Path, second: &Path, mode: u32) -> anyhow::Result<()> {
     let first = first.canonicalize()?;
     let second = second.canonicalize()?;
@@ -31,6 +31,8 @@ pub(crate) fn exchange(first: &Path, second: &Path, mode: u32) -> anyhow::Result
     Ok(std::fs::File::open(first.with_file_name(""))?.sync_all()?)
 }
 
+/// Gives `path` the owner and permissions in `like`, but gives other users no more than `mode`
+/// does.
 fn set_owner(path: &Path, like: &Metadata, mode: u32) -> anyhow::Result<()> {
     let permissions = Permissions::from_mode(like.mode() & (mode | 0o660));
     std::os::unix::fs::chown(path, Some(like.uid()), Some(like.gid()))

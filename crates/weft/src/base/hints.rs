@@ -79,6 +79,8 @@ pub(crate) fn names_for_namespaces(program: CalledAs, server: &NameServer) -> St
     }
 }
 
+/// Returns the hint line for an unreachable DNS server. `is_fixed` means that
+/// `--dns-listen-address` chose its address.
 fn dns_remedy(program: CalledAs, is_fixed: bool) -> String {
     let kind = if is_fixed {
         Kind::DnsAddressUnreachable

@@ -147,7 +147,8 @@ pub(crate) fn service_pid() -> Option<u32> {
     shown?.ok()?.trim().parse().ok().filter(|pid| *pid != 0)
 }
 
-/// Enables the service, and the sockets of Docker's drivers only if it has those. Returns whether that changed anything.
+/// Enables the service, and the sockets of Docker's drivers only if the daemon has the drivers.
+/// Returns whether that changed anything.
 pub(crate) fn enable_service(has_drivers: bool) -> anyhow::Result<bool> {
     let mut has_changed = false;
     for (unit, is_wanted) in [(SOCKET, has_drivers), (SERVICE, true)] {
@@ -168,7 +169,8 @@ fn is_enabled(unit: &str) -> bool {
     systemctl(&["is-enabled", unit]).is_ok_and(|state| state.trim() == "enabled")
 }
 
-/// Starts the service, and first the sockets of Docker's drivers if it has those. The error has the daemon's own reason.
+/// Starts the service, and first the sockets of Docker's drivers if the daemon has the drivers. The
+/// error has the daemon's own reason.
 pub(crate) fn start_service(has_drivers: bool) -> anyhow::Result<()> {
     let since = format!("--since=@{}", daemon::base::clock::unix_time().as_secs());
 
@@ -212,7 +214,9 @@ pub(crate) fn stop_service() -> anyhow::Result<()> {
     if !has_service() {
         return Ok(());
     }
-    // The service stops after Docker, and Docker may be waiting for the unit that runs this command.
+    // systemd orders the stop of the service after that of Docker. If this command runs in a unit,
+    // Docker's stop may in turn be waiting for that unit. Ignoring the dependencies avoids the
+    // deadlock.
     let mode = match read("INVOCATION_ID") {
         Some(_) => "--job-mode=ignore-dependencies",
         None => "--job-mode=replace",
@@ -234,7 +238,8 @@ fn systemctl(words: &[&str]) -> anyhow::Result<String> {
 
 fn run(program: &str, words: &[&str]) -> anyhow::Result<String> {
     let output = Command::new(program)
-        // During a takeover, the standard input holds its lock.
+        // During a takeover, the standard input holds the takeover's lock, and the child process
+        // must inherit it.
         .stdin(Stdio::inherit())
         .args(words)
         .output()

@@ -97,7 +97,8 @@ pub(crate) const PROXY_HOST: Variable = Variable {
     help: "env and config, called as weave: host to print for a proxy that listens on 0.0.0.0",
 };
 
-/// Weave Net's variables that Weft does not follow, with the reason. `CHECKPOINT_DISABLE` always holds.
+/// Weave Net's variables that Weft ignores, with the reason. `CHECKPOINT_DISABLE` is not among
+/// them, because Weft never checks for new versions.
 const WITHOUT_EFFECT: [(&str, &str); 7] = [
     (
         "WEAVE_VERSION WEAVE_DOCKER_ARGS WEAVEEXEC_DOCKER_ARGS DOCKERHUB_USER EXEC_IMAGE",
@@ -125,7 +126,8 @@ pub(crate) fn without_effect() -> impl Iterator<Item = String> {
     })
 }
 
-/// The file of a passphrase that a launched daemon gets on its standard input.
+/// The path of the passphrase file that `launch` has read. The daemon gets the passphrase on its
+/// standard input, and needs the path to read the file again.
 pub(crate) const LAUNCHED_PASSWORD_FILE: &str = "WEFT_LAUNCHED_PASSWORD_FILE";
 
 /// Overrides the address of the DNS server for `dns-args` and `dns-lookup`.
@@ -140,7 +142,7 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// The variables that this or another crate reads in order to follow the conventions of other programs.
-const FOLLOWED: [(&str, &str); 32] = [
+const OTHER_VARIABLES: [(&str, &str); 32] = [
     (
         LAUNCHED_PASSWORD_FILE,
         "internal: set for the daemon by launch --password-file",
@@ -265,12 +267,13 @@ pub(crate) fn all() -> impl Iterator<Item = (&'static str, String)> {
         let names = names.split(' ');
         names.map(move |name| (name, format!("no effect: {reason}")))
     });
-    let effective = own.chain(FOLLOWED);
+    let effective = own.chain(OTHER_VARIABLES);
     effective
         .map(|(name, help)| (name, help.to_owned()))
         .chain(ignored)
 }
 
+/// The variables that are declared as a [`Variable`] above.
 const VARIABLES: &[Variable] = &[
     PASSWORD_ALIAS,
     STATE_DIR,
@@ -319,6 +322,7 @@ pub(crate) fn settings_file() -> PathBuf {
     }
 }
 
+/// Returns the absolute path in `variable`, or `default` if the variable is not set.
 fn directory(variable: &Variable, default: &str) -> PathBuf {
     let path = PathBuf::from(variable.read().unwrap_or_else(|| default.to_owned()));
     std::path::absolute(&path).unwrap_or(path)

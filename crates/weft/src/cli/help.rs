@@ -11,7 +11,8 @@ use crate::cli::help_overview;
 /// The word after `help` that asks for every command's description, the environment and the exit statuses.
 const ALL: &str = "all";
 
-/// The arguments that the help of a verb shows, where it leaves the daemon's others to `help daemon`.
+/// The arguments that the help of `init` and `join` shows. The daemon's other flags appear only in
+/// `help daemon`.
 #[rustfmt::skip]
 const FIRST_ARGUMENTS: [(&str, &[&str]); 2] = [
     ("init", &["peers", "nickname", "host", "password_file", "no_encryption", "ipalloc_range", "ipv6_prefix", "policy", "flows", "force"]),

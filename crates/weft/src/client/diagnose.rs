@@ -23,7 +23,7 @@ pub(crate) fn hanging(program: CalledAs, request: &str, timed_out: TimedOut) -> 
             "it responds to other requests, so it is busy or waiting for Docker".to_owned(),
             format!("try again, or see '{program} log'"),
         ),
-        Some(pid) => held_up(program, pid),
+        Some(pid) => unresponsive_state(program, pid),
         None => (
             "it accepts connections but does not respond".to_owned(),
             format!("run '{program} status' as root for details"),
@@ -35,7 +35,7 @@ pub(crate) fn hanging(program: CalledAs, request: &str, timed_out: TimedOut) -> 
 }
 
 /// Returns the state of an unresponsive process according to `/proc`, and a hint on what to do.
-pub(crate) fn held_up(program: CalledAs, pid: u32) -> (String, String) {
+pub(crate) fn unresponsive_state(program: CalledAs, pid: u32) -> (String, String) {
     if is_stopped(pid) {
         let hint = format!("resume it with 'kill -CONT {pid}'");
         return (format!("process {pid} is stopped"), hint);

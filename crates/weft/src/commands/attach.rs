@@ -132,7 +132,7 @@ pub(crate) fn ps(client: &Client, args: &PsArgs) -> Outcome {
     };
     let mut listed: Vec<Attachment> = requester.get_json(&format!("/v1/ps?{query}"))?;
     for attachment in &mut listed {
-        hide_derived(client, &mut attachment.addresses);
+        hide_derived_ipv6(client, &mut attachment.addresses);
     }
 
     if is_terminal() {
@@ -154,8 +154,9 @@ pub(crate) fn ipv6_prefix(client: &Client) -> Outcome {
     )
 }
 
-/// Leaves out the derived IPv6 addresses if the program is called as `weave`, because scripts for that expect none.
-fn hide_derived(client: &Client, addresses: &mut Vec<String>) {
+/// Removes the IPv6 addresses that are derived from IPv4 ones if the program is called as `weave`,
+/// because scripts for Weave Net expect no IPv6 addresses.
+fn hide_derived_ipv6(client: &Client, addresses: &mut Vec<String>) {
     if client.program == CalledAs::Weave {
         let ipv4 = Vec::from_iter(
             addresses
@@ -261,8 +262,9 @@ fn warn_of_reserved(addresses: &[String]) {
     }));
 }
 
-/// Refuses an address without a prefix length, and suggests one: that of the default subnet, if the address is in it.
-fn refuse_bare(client: &Client, addresses: &[String]) -> Outcome {
+/// Refuses an address without a prefix length, and suggests a length: that of the default subnet,
+/// if the address is in it.
+fn refuse_missing_prefix_len(client: &Client, addresses: &[String]) -> Outcome {
     let bare = addresses.iter().find_map(|text| {
         let address = text.trim_start_matches("ip:").trim_start_matches("net:");
         Some((text, address.parse::<IpAddr>().ok()?))
@@ -317,6 +319,8 @@ fn change(
     )
 }
 
+/// Posts an address change to the daemon. `asked` has the addresses as typed, and `awaited` says
+/// what a slow request waits for.
 fn request_change(
     client: &Client,
     awaited: &'static str,
@@ -324,12 +328,13 @@ fn request_change(
     request: &impl serde::Serialize,
     asked: &[String],
 ) -> Result<Addresses, Failure> {
-    refuse_bare(client, asked)?;
+    refuse_missing_prefix_len(client, asked)?;
     client.waiting(awaited).post_json(path, request)
 }
 
+/// Prints the daemon's warnings, and the addresses without their prefix lengths.
 fn show_change(client: &Client, mut response: Addresses) -> Outcome {
-    hide_derived(client, &mut response.addresses);
+    hide_derived_ipv6(client, &mut response.addresses);
     for warning in &response.warnings {
         eprintln!("WARNING: {warning}");
     }

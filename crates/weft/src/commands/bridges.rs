@@ -67,6 +67,7 @@ pub(crate) fn docker_bridge_ip(client: &Client) -> Outcome {
     client.say(&json!({ "address": address }), &format!("{address}{end}"))
 }
 
+/// Returns the name of Docker's bridge, from the environment, the daemon's settings or the default.
 fn docker_bridge(client: &Client) -> String {
     let named = variables::read("DOCKER_BRIDGE").or_else(|| setting(client, "docker-bridge"));
     named.unwrap_or_else(|| DEFAULT_DOCKER_BRIDGE.to_owned())

@@ -31,7 +31,7 @@ pub(crate) fn rotate_keys(client: &Client) -> Outcome {
     let failure = (!pending.is_empty()).then(|| api::v1::Failure {
         error: format!(
             "no answer yet from {}",
-            report::verification::some(pending.into_iter())
+            report::verification::join_first_few(pending.into_iter())
         ),
         code: None,
         hint: Some(
@@ -64,7 +64,8 @@ fn print_result(
         return client.say(found, text);
     };
     if !client.json {
-        // A reader that went away must not turn this into a success.
+        // Ignore a write error. A broken pipe would otherwise end the command with status 0, and
+        // hide the failure.
         let _ = crate::base::output::print(text);
     }
     Err(Failure::Partly {

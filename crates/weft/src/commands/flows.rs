@@ -94,7 +94,8 @@ fn fetch(client: &Client, args: &FlowsArgs, since_secs: Option<u64>) -> Result<F
     Ok(flows)
 }
 
-/// Prints the flows, and then their changes. It outlasts restarts of the daemon, and reports those and missing hosts on standard error.
+/// Prints the flows, and then their changes. It keeps running while the daemon restarts, and
+/// reports such gaps and missing hosts on standard error.
 fn follow(client: &Client, args: &FlowsArgs) -> Outcome {
     let mut requested_at = since_boot();
     let first = fetch(client, args, None)?;

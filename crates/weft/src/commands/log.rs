@@ -79,6 +79,7 @@ pub(crate) fn log(client: &Client, args: &LogArgs) -> Outcome {
     }
 }
 
+/// Returns the error for a log file that cannot be opened.
 fn no_log(client: &Client, path: &Path, error: &io::Error, is_running: bool) -> Failure {
     let program = client.program;
     let path = path.display();
@@ -174,8 +175,8 @@ fn words_for(called: &str, status: Option<&Status>) -> Vec<String> {
 /// Returns whether a line contains a word as a whole word: `10.0.0.1` is not in `10.0.0.12`.
 fn mentions(line: &str, word: &str) -> bool {
     let is_word_char = |letter: char| letter.is_alphanumeric() || matches!(letter, '-' | '_');
-    let continues = |end: Option<char>, beside: Option<char>| {
-        end.is_some_and(is_word_char) && beside.is_some_and(is_word_char)
+    let continues = |end: Option<char>, adjacent: Option<char>| {
+        end.is_some_and(is_word_char) && adjacent.is_some_and(is_word_char)
     };
     let line = diagnose::message(line).unwrap_or(line);
     line.match_indices(word).any(|(offset, _)| {

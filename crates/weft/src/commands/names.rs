@@ -178,6 +178,7 @@ pub(crate) fn lookup(client: &Client, args: &LookupArgs) -> Outcome {
     client.say(&json!({ "addresses": addresses }), &lines)
 }
 
+/// Sends a DNS query over UDP, repeats it once, and falls back to TCP if the response is truncated.
 fn query(server: SocketAddr, name: &Hostname) -> anyhow::Result<Vec<Ipv4Addr>> {
     let mut query_id = [0; 2];
     rustix::rand::getrandom(&mut query_id, rustix::rand::GetRandomFlags::empty())?;

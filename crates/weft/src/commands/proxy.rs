@@ -51,7 +51,7 @@ pub(crate) fn env(client: &Client, args: &EnvArgs) -> Outcome {
 /// Prints a flag of Docker clients.
 pub(crate) fn config(client: &Client) -> Outcome {
     let found = address(client).map_err(|mut failure| {
-        // This verb has always exited with 1 if no daemon runs.
+        // If no daemon runs, this verb exits with 1 instead of the usual status, for compatibility.
         if let Failure::Absent { code, .. } = &mut failure {
             *code = 1;
         }
@@ -69,8 +69,8 @@ pub(crate) fn config(client: &Client) -> Outcome {
     }
 }
 
-/// Returns where this client finds the proxy, or `None` if it is off. Called as `weave`, a missing daemon counts as that,
-/// because Weave Net's scripts expect no output then.
+/// Returns where this client finds the proxy, or `None` if it is off. Called as `weave`, a missing
+/// daemon counts as a proxy that is off, because Weave Net's scripts expect no output then.
 fn address(client: &Client) -> Result<Option<String>, Failure> {
     let is_weave = client.program == CalledAs::Weave;
     let socket = usual_socket(&variables::run_dir());

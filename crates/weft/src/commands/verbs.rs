@@ -63,7 +63,7 @@ fn peer_fields(peers: &[String]) -> Vec<(&str, &str)> {
     peers.iter().map(|peer| ("peer", peer.as_str())).collect()
 }
 
-/// Waits until there is a ring, and prints on standard error what it is waiting for.
+/// Waits until the IPAM ring is initialised, and prints on standard error what it is waiting for.
 pub(crate) fn prime(client: &Client) -> Outcome {
     let mut last_reason = String::new();
     loop {
@@ -128,6 +128,7 @@ pub(crate) fn rmpeer(client: &Client, args: &RmpeerArgs) -> Outcome {
     Err(Failure::Partly { done, rest })
 }
 
+/// Asks the daemon to take over the address ranges of one peer, and returns its response.
 fn take_over(client: &Client, peer: &str, force: bool) -> Result<String, Failure> {
     let force = if force { "?force=true" } else { "" };
     let path = format!("/peer/{}{force}", api::client::encode_segment(peer));
@@ -178,7 +179,8 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
     }
 }
 
-/// Puts the verdict and the table of hosts before the summary, or its gist. Returns `None` if the daemon does not provide the data.
+/// Puts the verdict and the table of hosts before the summary, or, without `--wide`, before a short
+/// form of it. Returns `None` if the daemon does not provide the data.
 fn overview(client: &Client, summary: &str, is_wide: bool) -> Option<String> {
     let hosts: Vec<Host> = client.get_json(&format!("{ROUTE}?quick=true")).ok()?;
     let status: Status = client.get_json("/v1/status").ok()?;

@@ -63,6 +63,8 @@ fn start(interface: &str) -> Outcome {
     Err(Failure::exit(1, ""))
 }
 
+/// Detaches from the terminal, tells the parent process that the interface is ready, and sends
+/// further output to syslog.
 fn announce() -> std::io::Result<()> {
     linux::system::proc::detach_from_terminal()?;
     let mut output = std::io::stdout().lock();

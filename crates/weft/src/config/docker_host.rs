@@ -19,10 +19,11 @@ use crate::config::{Options, proxy};
 
 /// The address that Docker clients use.
 pub(crate) const HOST: &str = "DOCKER_HOST";
-/// The value that `env` has replaced; empty for the default.
+/// The value of `DOCKER_HOST` that `weft env` has replaced; empty for the default.
 pub(crate) const HOST_BEFORE: &str = "ORIG_DOCKER_HOST";
 /// Docker clients use TLS if this is set.
 const TLS_VERIFY: &str = "DOCKER_TLS_VERIFY";
+/// The default port of Docker Engine for TCP without TLS.
 const ENGINE_PORT: u16 = 2375;
 /// The TCP port of Weave Net's proxy.
 const PROXY_PORT: u16 = 12375;
@@ -81,8 +82,9 @@ pub(crate) fn of_client() -> Option<String> {
         .or_else(|| variables::read(HOST).as_deref().map(with_scheme))
 }
 
-/// Makes `DOCKER_HOST` name the Engine, and applies the defaults of `weave launch`. If that changes anything, this program
-/// is executed again, so that the settings file, the supervisor and every later daemon see the same.
+/// Makes `DOCKER_HOST` name the Engine, and applies the defaults of `weave launch`. If that changes
+/// anything, this program is executed again, so that the settings file, the supervisor and every
+/// later daemon see the same environment and flags.
 pub(crate) fn settle(program: CalledAs, verb: &str, args: &DaemonArgs, given: &Given) -> Outcome {
     // The caller reports wrong settings.
     let Ok(Config { proxy, .. }) = Options::new(args, given).config_without_password() else {
@@ -140,8 +142,9 @@ pub(crate) fn settle(program: CalledAs, verb: &str, args: &DaemonArgs, given: &G
         .into())
 }
 
-/// Returns the flags that give a client of the Engine's TCP address `host` a proxy beside it. The port must not grant
-/// more than that address does: it either forwards to it, or verifies clients.
+/// Returns the flags that make the proxy listen on TCP too, at the IP address of the Engine's TCP
+/// address `host`. The proxy's port must not grant more access than the Engine's does. So the proxy
+/// either forwards to that same TCP address, or verifies client certificates.
 fn tcp_proxy_flags(host: &str, args: &DaemonArgs, given: &Given) -> Vec<String> {
     let Some(engine) = host.strip_prefix("tcp://").and_then(local_address) else {
         return Vec::new();

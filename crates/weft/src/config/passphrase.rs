@@ -87,16 +87,18 @@ pub(crate) fn salt() -> anyhow::Result<String> {
     Ok(format!("{:032x}", u128::from_be_bytes(salt)))
 }
 
-/// Returns the absolute path of a regular file that other processes find there too, unlike a pipe or `/dev/stdin`, and that
-/// no other user can have put there.
-pub(crate) fn lasting_path(path: &str) -> Option<String> {
+/// Returns the absolute path of a file that can safely be read again later. It must be a regular
+/// file that every process finds at this path, unlike a pipe or `/dev/stdin`, and no other user may
+/// have been able to put it there.
+pub(crate) fn rereadable_path(path: &str) -> Option<String> {
     let path = std::path::absolute(path).ok()?;
-    let is_lasting = is_common_file(&path) && !path.ancestors().any(is_planted);
+    let is_lasting =
+        is_same_file_for_all_processes(&path) && !path.ancestors().any(is_planted_by_other_user);
     is_lasting.then(|| path.into_os_string().into_string().ok())?
 }
 
 /// Returns whether an absolute path names a regular file, and the same one in every process.
-fn is_common_file(path: &Path) -> bool {
+fn is_same_file_for_all_processes(path: &Path) -> bool {
     let is_per_process = ["/dev/stdin", "/dev/fd", "/proc"]
         .iter()
         .any(|prefix| path.starts_with(prefix));
@@ -104,7 +106,7 @@ fn is_common_file(path: &Path) -> bool {
 }
 
 /// Returns whether another user owns this entry of a directory that anybody can write to, such as `/tmp`.
-fn is_planted(path: &Path) -> bool {
+fn is_planted_by_other_user(path: &Path) -> bool {
     const WORLD_WRITABLE: u32 = 0o002;
 
     let is_shared = |directory: &Path| {
@@ -121,12 +123,13 @@ fn is_planted(path: &Path) -> bool {
 
 /// Reads the passphrase of a launched daemon, from its `file` if the launch named one.
 ///
-/// Standard input has it too, which serves where that file was deleted after the launch. After a crash that copy is the
-/// supervisor's, so it is refused once the passphrase has changed.
+/// The daemon also gets the passphrase on standard input, and uses that copy if the file was
+/// deleted after the launch. After a crash the copy comes from the supervisor, which still has the
+/// passphrase of the launch. The copy is therefore refused once the passphrase has changed.
 pub(super) fn read_launched(file: Option<&str>) -> Result<Option<Password>, Failure> {
     let piped = read_file("-")?;
     let Some(file) = file else { return Ok(piped) };
-    if lasting_path(file).is_none() {
+    if rereadable_path(file).is_none() {
         if changed_mark().exists() {
             return Err(anyhow!(
                 "the passphrase file {file} is missing or another user's: restore it"
@@ -151,13 +154,13 @@ pub(super) fn source(flag: Option<&str>) -> Source {
             Err(_) if is_supervised(&run_dir()) => Source::Unknown,
             Err(_) => Source::Fixed,
             Ok(file) if file.is_empty() => Source::Fixed,
-            Ok(file) if lasting_path(&file).is_some() => Source::File(file),
+            Ok(file) if rereadable_path(&file).is_some() => Source::File(file),
             Ok(file) if Path::new(&file).exists() => Source::Untrusted(file),
             Ok(file) => Source::Missing(file),
         },
         Some(path) => std::path::absolute(path)
             .ok()
-            .filter(|path| is_common_file(path))
+            .filter(|path| is_same_file_for_all_processes(path))
             .map_or(Source::Fixed, |path| {
                 Source::File(path.display().to_string())
             }),
@@ -181,7 +184,8 @@ pub(crate) fn read_secondary(
     Ok(read_secondary_file(path, primary)?.filter(|secondary| !are_same(Some(secondary), primary)))
 }
 
-/// Reads the file of the secondary passphrase, which may also have the primary.
+/// Reads the file of the secondary passphrase, and returns the passphrase even if it equals the
+/// primary.
 pub(super) fn read_secondary_file(
     path: Option<&str>,
     primary: Option<&Password>,
@@ -196,7 +200,7 @@ pub(super) fn read_secondary_file(
         return Ok(None);
     }
     ensure!(
-        lasting_path(path).is_some() && path != "-",
+        rereadable_path(path).is_some() && path != "-",
         "the secondary passphrase must be in a regular file, which root owns if anybody can write to its directory, unlike {path}"
     );
     let secondary =

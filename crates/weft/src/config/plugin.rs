@@ -14,8 +14,8 @@ const DIRECTORY: &str = "/run/docker/plugins";
 const MESH_SOCKET: &str = "weavemesh.sock";
 const SOCKET: &str = "weave.sock";
 
-/// Returns the configuration of the drivers. A daemon that does not use the usual directories is one of several, so it has
-/// only the sockets that are asked for.
+/// Returns the configuration of the drivers. A daemon that does not use the usual directories may
+/// share the host with other daemons, so it gets only the sockets that its flags name.
 pub(crate) fn options(flags: &PluginFlags, run_dir: &Path) -> Result<PluginOptions, Failure> {
     let is_usual = run_dir == Path::new(DEFAULT_RUN_DIR);
     let socket = |given: &Option<String>, name: &str, is_wanted: bool| match given.as_deref() {

@@ -85,6 +85,8 @@ fn address(text: &String) -> Result<String, Failure> {
     }
 }
 
+/// Returns the TLS mode of the proxy. Without TLS flags it copies that of Docker Engine, unless
+/// `--no-detect-tls` is set.
 fn tls(flags: &TlsFlags, given: &Given) -> ProxyTls {
     if !flags.tls && !flags.tlsverify {
         return if flags.no_detect_tls {
@@ -103,8 +105,8 @@ fn tls(flags: &TlsFlags, given: &Given) -> ProxyTls {
         None => directory.join(name),
     };
 
-    // A CA certificate has no use except to verify clients. Release 0.1.0 copied `--tls --tlscacert` from Docker Engine, for which
-    // they mean that.
+    // A CA certificate has no use except to verify clients. For Docker Engine, `--tls --tlscacert`
+    // also means that clients are verified, and release 0.1.0 copied those flags from it.
     let verifies = flags.tlsverify || flags.tlscacert.is_some() && !given.has("tlsverify");
     ProxyTls::On(TlsOptions {
         certificate: file(&flags.tlscert, "cert.pem"),

@@ -131,6 +131,7 @@ pub(crate) struct Checked {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Passphrase {
     Read,
+    /// The passphrase file is not read, because it may not have been written yet.
     NotThereYet,
 }
 
@@ -179,6 +180,7 @@ pub(crate) fn schema(client: &Client) -> Outcome {
     crate::base::output::print_json(&keys::schema(client.program))
 }
 
+/// Returns the daemon's flags if the verb is `launch` or `daemon`.
 fn daemon_args(verb: &Verb) -> Option<&DaemonArgs> {
     if let Verb::Launch(args) = verb {
         return Some(&args.daemon);

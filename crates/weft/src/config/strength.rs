@@ -17,12 +17,14 @@ const GENERATED_CHARS: usize = 22;
 const ALPHABET: &[u8; 62] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
 /// Only this many characters count towards the estimate.
-const JUDGED_CHARS: usize = 256;
+const ESTIMATED_CHARS_MAX: usize = 256;
 /// The entropy of one word out of 8000, which is about as many as people choose from.
 const WORD_BITS: u32 = 13;
 /// A longer run of letters counts as several words.
 const WORD_LETTERS: u32 = 9;
+/// The entropy of a digit.
 const DIGIT_BITS: u32 = 3;
+/// The entropy of any character that is not a digit.
 const OTHER_BITS: u32 = 5;
 /// Rows and columns of common keyboards, which are easy to guess.
 const KEYBOARD: [&str; 13] = [
@@ -90,7 +92,7 @@ fn generate_line() -> anyhow::Result<Zeroizing<String>> {
 ///
 /// This is only an estimate: a quotation is weaker, and a few generated passphrases look like words.
 pub(crate) fn bits(text: &str) -> u32 {
-    let end = text.char_indices().nth(JUDGED_CHARS);
+    let end = text.char_indices().nth(ESTIMATED_CHARS_MAX);
     let text = end.map_or(text, |(end, _)| &text[..end]);
     let may_be_leetspeak = !text
         .char_indices()

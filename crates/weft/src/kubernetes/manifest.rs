@@ -19,7 +19,8 @@ use crate::cli::args::kube::KubeArgs;
 use crate::client::Client;
 use crate::config;
 
-/// How long input that no flag asks for may take to begin. Under `ssh`, standard input is a pipe that stays silent.
+/// How long to wait for standard input when neither `--replace` nor `--undo` requires it. Under
+/// `ssh`, standard input is a pipe that stays silent.
 const INPUT_TIMEOUT: Timespec = Timespec {
     tv_sec: 10,
     tv_nsec: 0,
@@ -103,6 +104,8 @@ fn options(args: &KubeArgs) -> anyhow::Result<Options> {
     })
 }
 
+/// Reads the cluster's current objects from standard input. Returns `None` if there is no input and
+/// none is needed.
 fn read_input(is_needed: bool) -> anyhow::Result<Option<Live>> {
     let input = File::from(std::io::stdin().as_fd().try_clone_to_owned()?);
     if !is_needed && input.is_terminal() {

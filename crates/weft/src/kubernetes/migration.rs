@@ -1,7 +1,8 @@
 //! Moves one node from Weave Net to Weft and back, while its pods keep running (docs/kubernetes.md).
 //!
-//! Weave Net's database exists only while Weave Net has the node. Renaming it is the last step of a migration, and writing
-//! it the first of the way back, so an interrupted run is completed by the next.
+//! Weave Net's database exists only while Weave Net manages the node. Renaming the database is the
+//! last step of a migration, and writing it is the first step of a rollback. The next run therefore
+//! completes an interrupted one.
 
 use std::collections::BTreeMap;
 use std::net::{Ipv4Addr, TcpListener};
@@ -37,7 +38,8 @@ const ROUTER_PORT: &str = "vethwe-bridge";
 /// How long the previous pod's process may take to end.
 const END_POLLS: usize = 120;
 const END_POLL_PERIOD: Duration = Duration::from_millis(500);
-/// How long `weave-npc` is given for its policies after it has written its base rules. It does not signal their end.
+/// How long `weave-npc` is given for its policies after it has written its base rules. It does not
+/// signal when it has written them all.
 const NPC_START_TIME: Duration = Duration::from_secs(15);
 
 fn database_path() -> PathBuf {
@@ -45,12 +47,12 @@ fn database_path() -> PathBuf {
     format!("{prefix}data.db").into()
 }
 
-/// Returns whether Weave Net has this node.
+/// Returns whether Weave Net's database exists, which means that Weave Net manages this node.
 pub(super) fn has_database() -> bool {
     database_path().exists()
 }
 
-/// Takes over Weave Net's peer name, ring and pods, if it has this node.
+/// Takes over Weave Net's peer name, ring and pods, if it manages this node.
 pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow::Result<()> {
     let path = database_path();
     let bridge = &config.host.bridge;
@@ -119,7 +121,8 @@ pub(super) fn take_over(config: &Config, options: &KubernetesOptions) -> anyhow:
     Ok(std::fs::File::open(path.with_file_name(""))?.sync_all()?)
 }
 
-/// Waits until no router listens, because two that allocate as one peer give out addresses twice.
+/// Waits until no router listens, because two routers with the same peer name would allocate the
+/// same addresses.
 fn wait_for_router(port: u16) -> anyhow::Result<()> {
     for _ in 0..END_POLLS {
         if TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).is_ok() {
@@ -130,14 +133,16 @@ fn wait_for_router(port: u16) -> anyhow::Result<()> {
     bail!("another router still listens on port {port}: delete its pod on this node")
 }
 
-/// Turns each allocation that has a pod's interface into an endpoint of Weft's CNI plugin. Returns the port of each.
+/// Turns each allocation that has a pod's interface into an endpoint of Weft's CNI plugin. Returns
+/// the name of each endpoint's bridge port, by endpoint ID.
 fn adopt_pods(database: &mut Database) -> anyhow::Result<BTreeMap<String, String>> {
     let mut netlink = Netlink::open()?;
     let links = netlink.links()?;
     let mut adopted = BTreeMap::new();
     let mut ports = BTreeMap::new();
     for (container, owned) in &database.owned {
-        // A pod that Weft added before an earlier way back is known by its tag.
+        // A pod that Weft added before an earlier rollback to Weave Net is recognised by the tag in
+        // its port's ifalias.
         let tagged = |link: &Link| {
             ManagedId::parse(link.label.as_ref()?.ident()).filter(|id| id.container() == container)
         };
@@ -202,7 +207,7 @@ fn interfaces(
     ports.iter().map(describe).collect()
 }
 
-/// Gives the node back to Weave Net. It does nothing if Weft does not have it.
+/// Gives the node back to Weave Net. It does nothing if Weft has no state on this node.
 pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
     let path = database_path();
     let state_dir = state_dir();
@@ -246,7 +251,8 @@ pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
         .restore()?;
     }
 
-    // Weave Net's plugin refuses the versions that Weft lists, and its first container writes a missing file.
+    // Weave Net's plugin refuses the CNI versions in Weft's configuration, so remove that file.
+    // Weave Net's first container writes its own if the file is missing.
     let conflist = cni_directories().conf_dir.join(CONFLIST);
     if std::fs::read_to_string(&conflist).is_ok_and(|text| text.contains("cniVersions")) {
         remove(&conflist)?;
@@ -257,7 +263,8 @@ pub(super) fn restore_weave(keeps_policy: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Removes Weft's policy rules once Weave Net's are in place. It then idles, because a DaemonSet restarts what ends.
+/// Removes Weft's policy rules once Weave Net's are in place. It then idles, because a DaemonSet
+/// restarts a container that exits.
 pub(super) fn release_policy() -> anyhow::Result<()> {
     eprintln!("waiting for the rules of weave-npc");
     while !linux::netfilter::iptables::has_weave_policy_rules() {

@@ -34,8 +34,11 @@ use crate::lifecycle::launch;
 use crate::plugin::uninstall::Directories;
 use crate::plugin::{install, reference};
 
+/// How long the daemon may take to answer the readiness probe.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long the daemon may take to answer the liveness probe.
 const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
+/// Where Kubernetes mounts the credentials of the pod's service account.
 const ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 
 /// Runs the daemon with the pod's settings. If they are new and fail, it runs with the last ones that worked on this node.
@@ -55,6 +58,8 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
     outcome
 }
 
+/// Returns the pod's arguments and environment, and whether it may fall back to the node's previous
+/// settings.
 fn update_options() -> UpdateOptions {
     let text = |word: OsString| word.to_string_lossy().into_owned();
     let arguments = std::env::args_os().skip(1).map(text).collect();
@@ -75,8 +80,11 @@ fn update_options() -> UpdateOptions {
     }
 }
 
+/// Checks the pod's settings, migrates the node from Weave Net if necessary, installs the CNI files
+/// and runs the daemon.
 fn start(program: CalledAs, kube: &KubeArgs, update: UpdateOptions) -> Outcome {
-    // A removal comes before the daemon's settings, because wrong ones are a reason for it.
+    // Handle a request to remove Weft before the daemon's settings are parsed. Invalid settings may
+    // be the very reason for the removal, and must not prevent it.
     let removal = removal(kube)?;
     if read(STANDBY_VARIABLE).is_none() {
         removal.run_if_asked(false)?;
@@ -121,7 +129,8 @@ fn start(program: CalledAs, kube: &KubeArgs, update: UpdateOptions) -> Outcome {
     {
         return Err(anyhow!(Condition::new(Kind::RangeOverlapsServices, overlap)).into());
     }
-    // A pod that stands by has passed this check, and its successor may be deleting the bridge.
+    // A standby pod, which has handed the node to a newer pod, passed this check when it first
+    // started. The newer pod may be deleting the bridge right now.
     if !kubernetes.is_standby
         && let Some(ipam) = &config.ipam
         && let Some(warning) = addresses::check_routes(&args.addresses, ipam, &config.host.bridge)?
@@ -172,7 +181,8 @@ fn passphrase_reader(options: &Options<'_>, primary: Password) -> PassphraseRead
     })
 }
 
-/// Succeeds if this pod's own daemon is ready, or was so when it gave way, or if the pod has removed Weft.
+/// Succeeds if this pod's own daemon is ready, or the pod is on standby after handing the node to a
+/// newer pod, or if the pod has removed Weft.
 pub(super) fn check_ready() -> anyhow::Result<()> {
     let state = match PodState::read() {
         PodState::Standby | PodState::Removed => return Ok(()),
@@ -224,6 +234,8 @@ fn is_hairpin() -> bool {
     read("HAIRPIN_MODE").as_deref() != Some("false")
 }
 
+/// Returns what is needed to remove Weft from this node, and whether the pod's settings ask for
+/// that.
 fn removal(kube: &KubeArgs) -> anyhow::Result<Removal<Directories>> {
     let is_final = match read(kube::settings::REMOVE).as_deref() {
         None | Some("0" | "false") => false,

@@ -81,6 +81,7 @@ pub(super) fn cni_directories() -> Directories {
     }
 }
 
+/// Returns where the node's root directory is mounted in the pod.
 pub(super) fn root() -> PathBuf {
     variables::read("HOST_ROOT").map_or_else(|| kube::settings::HOST_ROOT.into(), PathBuf::from)
 }

@@ -39,7 +39,8 @@ pub(crate) fn upgrade(client: &Client) -> Outcome {
 
     hand_over(client, Some(&program))?;
 
-    // Only now, because a plugin may need what an older daemon lacks.
+    // Upgrade the CNI plugin after the daemon, because the new plugin may need features that the
+    // old daemon lacks.
     if let Err(error) = refresh_plugin() {
         hints::warn([format!(
             "the CNI plugin is not upgraded: {error:#}; run '{} setup-cni'",
@@ -99,7 +100,8 @@ pub(crate) fn reload(client: &Client, args: &ReloadArgs) -> Outcome {
     };
 
     if let Some(problem) = problem {
-        // Such a reload can only have been meant to change the passphrase.
+        // If no setting changed, or the secondary passphrase is gone, the user must have reloaded
+        // to change the passphrase. Its file was not read, so the command fails.
         if problem.may_hide_change && (is_unchanged || has_lost_secondary) {
             let program = client.program;
             let cause = problem.cause;

@@ -69,7 +69,8 @@ pub(crate) fn init(client: &Client, args: &InitArgs, given: &Given) -> Outcome {
     let choice = passphrase::choose(program, args, typed, &set_up.draft, daemon)?;
     passphrase::set_encryption(&mut set_up.draft, choice.is_encrypted())?;
 
-    // With the passphrase that it has, a host may be adding peers to its own network.
+    // A host that keeps its passphrase may only be adding peers to its own network. Another
+    // passphrase means that it joins another network.
     let is_other_network = choice.is_change(set_up.status.as_ref())?;
     if !args.daemon.peers.is_empty() && (is_other_network || !had_peers) {
         let membership = Membership::find(client, set_up.status.as_ref())?;
@@ -104,10 +105,13 @@ pub(super) struct SetUp {
     pub(super) draft: Draft,
     /// The status of the daemon, if one runs.
     pub(super) status: Option<Status>,
-    /// Whether the host was tried alone, and starts afresh.
+    /// Whether the host discards its IPAM ring and state, for example because it ran alone before
+    /// it joins a network.
     pub(super) gives_up_ring: bool,
     running: Option<Running>,
+    /// What to restore if the daemon fails to start.
     former: Former,
+    /// Keeps other commands from changing the settings meanwhile.
     _lock: Lock,
 }
 
@@ -178,7 +182,8 @@ impl SetUp {
     ) -> Result<Vec<String>, Failure> {
         let mut changes = Vec::new();
         let mut owner = self.former.owner;
-        // This comes before the files, so that no interruption leaves the old ring beside the new peers.
+        // Discard the ring before writing the files. Otherwise an interruption could leave a host
+        // that connects to the new peers with its old ring.
         if self.gives_up_ring {
             own_ring::give_up(client, &self.draft)?;
             changes.push("gave up the addresses that this host had on its own".to_owned());
@@ -226,6 +231,7 @@ fn settings_path(args: &DaemonArgs) -> anyhow::Result<PathBuf> {
     Ok(path)
 }
 
+/// Finds out what runs the daemon. Fails if it is neither `weft.service` nor `launch`.
 fn owner(running: Option<&Running>, draft: &Draft) -> anyhow::Result<Owner> {
     let Some(running) = running else {
         return Ok(Owner::Nobody);
@@ -291,7 +297,8 @@ fn activate(
     Ok(())
 }
 
-/// Returns whether the daemon runs with the present settings and passphrase. An interrupted `init` or an editor may have left others.
+/// Returns whether the daemon runs with the present settings and passphrase. An interrupted `init`
+/// or an editor may have changed the files without a reload.
 fn is_up_to_date(client: &Client) -> Option<bool> {
     let running = Running::find(client.program).ok()??;
     let mut wanted = running.given.redacted();
@@ -314,7 +321,9 @@ struct Former {
     /// The settings, including the flags of a launched daemon.
     draft: Draft,
     owner: Owner,
+    /// Whether the settings file existed.
     had_file: bool,
+    /// Whether `weft.service` was enabled.
     was_enabled: bool,
 }
 
@@ -423,7 +432,8 @@ fn refusal(program: CalledAs, draft: &Draft, status: &Status, was_given: bool) -
     let (peer, _) = daemon::cluster::resolve::split(peers.first()?).ok()?;
 
     let (what, hint) = match find(&[Kind::PassphraseWrong, Kind::PassphraseOneSided]) {
-        // With another ring, a connected host is no member either.
+        // The host is connected, but it is still not a member of the network if its IPAM ring
+        // differs from that of its peers.
         _ if status.peers.len() > 1 => {
             let condition = find(&[Kind::RangesDiffer])?;
             (&condition.what, condition.remedy.clone())

@@ -87,7 +87,7 @@ pub(crate) fn launch(
         return Ok(());
     }
     need_root(program)?;
-    if old_unit::is_served(program) {
+    if old_unit::is_daemon_started_by_service(program) {
         eprintln!(
             "weft.service has already started the daemon, so the flags of this launch have no effect"
         );
@@ -152,6 +152,7 @@ fn warn(args: &DaemonArgs) {
     warn_of_flags(args, false);
 }
 
+/// Warns of flags that have no effect, or probably not the intended one.
 pub(crate) fn warn_of_flags(args: &DaemonArgs, is_in_kubernetes: bool) {
     for warning in args.absent.warnings() {
         eprintln!("{warning}");
@@ -221,7 +222,8 @@ fn start_supervisor(
     let password = password.filter(|_| !given.from_file.contains("password-file"));
     let mut command = supervisor_command(old_unit::supervision(program, args.launch.no_restart)?)?;
 
-    // An adopted daemon keeps its file. Without it, a crash would undo any later change of the passphrase.
+    // A running daemon that gets a new supervisor keeps the path of its passphrase file. Without
+    // the path, a crash would undo any later change of the passphrase.
     let adopted = orphan().and_then(|orphan| orphan.variable(LAUNCHED_PASSWORD_FILE));
     let file = adopted.or_else(|| Options::new(&args.daemon, given).password_file());
     command.env(

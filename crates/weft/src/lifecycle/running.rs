@@ -16,7 +16,7 @@ use crate::base::error::Failure;
 use crate::base::variables::{LAUNCHED_PASSWORD_FILE, run_dir, state_dir};
 use crate::cli::args::parse::{Given, Invocation, parse};
 use crate::cli::args::{DaemonArgs, Verb};
-use crate::config::passphrase::{SECONDARY_SUFFIX, lasting_path, salt};
+use crate::config::passphrase::{SECONDARY_SUFFIX, rereadable_path, salt};
 use crate::config::settings;
 
 /// The timeout of the request that checks the passphrase.
@@ -72,8 +72,8 @@ impl Running {
     /// Returns the file from which a reload reads the passphrase, if there is one that it can use.
     pub(crate) fn password_file(&self) -> Option<String> {
         match self.args.encryption.password_file.as_deref()? {
-            "-" => lasting_path(self.variable(LAUNCHED_PASSWORD_FILE.as_ref())?.to_str()?),
-            path if path.starts_with('/') => lasting_path(path),
+            "-" => rereadable_path(self.variable(LAUNCHED_PASSWORD_FILE.as_ref())?.to_str()?),
+            path if path.starts_with('/') => rereadable_path(path),
             _ => None,
         }
     }

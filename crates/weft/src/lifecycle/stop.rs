@@ -36,7 +36,7 @@ pub(crate) fn stop(client: &Client) -> Outcome {
         return client.say(&json!({ "stopped": stopped }), "");
     }
     if !stopped {
-        refuse_beside_another(client)?;
+        refuse_if_other_daemon_runs(client)?;
         eprintln!("{}", hints::nothing_to_stop(client.program));
     }
 
@@ -56,7 +56,7 @@ pub(crate) fn stop(client: &Client) -> Outcome {
 }
 
 /// Fails if a daemon runs with other directories, because the clean-up would remove what that daemon uses.
-fn refuse_beside_another(client: &Client) -> Outcome {
+fn refuse_if_other_daemon_runs(client: &Client) -> Outcome {
     match diagnose::elsewhere(client.program) {
         Some(message) => Err(Failure::exit(1, message)),
         None => Ok(()),
@@ -102,13 +102,13 @@ pub(crate) fn reset(client: &Client, args: &ResetArgs) -> Outcome {
 
     let running = Lock::holder(&state_dir()).is_some();
     if !running {
-        refuse_beside_another(client)?;
+        refuse_if_other_daemon_runs(client)?;
     }
     let remains = weave_router::Remains::find(client.program)?;
     if remains.is_running {
         donate_addresses(client);
     } else if !running && !args.force {
-        remains.refuse_unannounced_loss(client.program)?;
+        remains.refuse_if_router_is_stopped(client.program)?;
     }
     if !running && daemon::lifecycle::reset::has_state(&state_dir()) && !args.force {
         let message = hints::reset_needs_force(client.program);
@@ -158,7 +158,8 @@ fn disable_start_at_boot(program: CalledAs) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Returns whether the daemon reports that another machine has its peer name. The copy may be the one that was accepted.
+/// Returns whether the daemon reports that another machine has its peer name. This host may be the
+/// copy even if the other peers have accepted it.
 fn has_name_clash(client: &Client) -> bool {
     client.get_json("/report").is_ok_and(|report: Report| {
         let mut troubles = report.troubles.iter();
@@ -183,7 +184,7 @@ fn donate_addresses(client: &Client) {
     };
     let ring = ipam.and_then(|ipam| ipam.entries).unwrap_or_default();
     let (own, others): (Vec<_>, Vec<_>) = ring.iter().partition(|entry| entry.peer == router.name);
-    // The last host of a network has nobody to give them to.
+    // The last host of a network has no peer to donate its addresses to, so it gets no warning.
     if !own.is_empty() && !others.is_empty() {
         let count = own.iter().map(|entry| u64::from(entry.size)).sum();
         eprintln!(

@@ -95,7 +95,7 @@ impl Remains {
     }
 
     /// Fails if a stopped router has addresses that no peer would get, as Weave Net's own `reset` does.
-    pub(super) fn refuse_unannounced_loss(&self, program: CalledAs) -> anyhow::Result<()> {
+    pub(super) fn refuse_if_router_is_stopped(&self, program: CalledAs) -> anyhow::Result<()> {
         anyhow::ensure!(
             self.router.is_none(),
             "Weave Net is stopped, so it cannot hand its addresses to another peer\n{}",
@@ -109,7 +109,8 @@ impl Remains {
     /// Stops the router for good, and marks its database as outdated.
     pub(super) fn retire(&self) -> anyhow::Result<()> {
         if let Some(router) = &self.router {
-            // Some units reset before each launch, which then has nothing to migrate.
+            // Some units run `weave reset` before each launch. That launch then finds nothing to
+            // migrate and would not add the unit's drop-in, so it is added here.
             if let Some(unit) = units::own().filter(Unit::needs_drop_in_for_launch) {
                 units::adapt(&[unit.name], &unit.container, Starter::Launch)?;
             }

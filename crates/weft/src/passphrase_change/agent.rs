@@ -37,10 +37,12 @@ const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 const RECONNECT_POLL: Duration = Duration::from_millis(50);
 /// How often a daemon is asked to renew its connections.
 const RENEWAL_PASSES: usize = 2;
-/// A little longer than a daemon takes to end those connections, and to announce the new ones so that they can serve as relays.
+/// A little longer than a daemon takes to close the connections that it renews, and to announce the
+/// new ones so that they can serve as relays.
 const DRAIN_TIME: Duration = Duration::from_millis(600);
 const ANNOUNCE_TIME: Duration = Duration::from_millis(1300);
-/// This process, and those between it and sshd: a shell, and `sudo` with its monitor.
+/// How many processes are searched for `SSH_CONNECTION`: this one, and those between it and sshd: a
+/// shell, and `sudo` with its monitor.
 const ANCESTORS_MAX: usize = 5;
 
 /// A passphrase that is compared by its text.
@@ -56,13 +58,15 @@ impl PartialEq for Secret {
 /// The state of a session after its survey.
 struct Agent<'a> {
     client: &'a Client,
+    /// The salt of all fingerprints in this session.
     salt: String,
     file: String,
     secondary_file: String,
     /// What the files had at the survey, or what this agent last wrote.
     pair: Pair<Secret>,
-    /// Held from `Begin` on.
+    /// The lock on this host's settings, held from the `Begin` request on.
     lock: Option<Lock>,
+    /// The names of the peers that the change will lock out.
     leaving: Vec<String>,
 }
 
@@ -172,7 +176,9 @@ impl<'a> Agent<'a> {
                 )?;
             }
             Request::Finish { fingerprint } => {
-                // A host that is being locked out must not become a relay. A failure costs only a few packets.
+                // Skip the renewal if a host is being locked out, because it could become a relay
+                // meanwhile. An error is ignored, because a failed renewal costs only a few
+                // packets.
                 if self.leaving.is_empty() {
                     let _ = self.renew_connections();
                 }
@@ -183,7 +189,7 @@ impl<'a> Agent<'a> {
             }
             Request::Reachable => {
                 let status: Status = self.client.get_json("/v1/status")?;
-                return Ok(json!(peers::by_reach(&status).0));
+                return Ok(json!(peers::split_by_reachability(&status).0));
             }
             Request::Forget { addresses } => peers::forget(self.client, &addresses)?,
             Request::Reclaim { name } => return Ok(peers::reclaim(self.client, &name)?.into()),
@@ -191,12 +197,14 @@ impl<'a> Agent<'a> {
         Ok(Value::Null)
     }
 
+    /// Returns this host's passphrase with that fingerprint.
     fn find(&self, fingerprint: &str) -> Option<&Secret> {
         self.pair
             .iter()
             .find(|secret| secret.0.proof(&self.salt) == fingerprint)
     }
 
+    /// Fails if something other than this agent has changed the passphrase files.
     fn refuse_changed_files(&self) -> Outcome {
         if read_pair(&self.file, &self.secondary_file)? == self.pair {
             return Ok(());
@@ -213,7 +221,8 @@ impl<'a> Agent<'a> {
         self.write(&next)?;
         self.pair = next;
         hand_over(self.client, None).map_err(|failure| {
-            // Its hint says that nothing was changed, but the files were.
+            // Keep only the first line of the error. Its hint says that nothing was changed, but
+            // the files were.
             let text = failure.to_string();
             anyhow!(
                 "the reload failed: {}",
@@ -257,6 +266,7 @@ impl<'a> Agent<'a> {
         Ok(())
     }
 
+    /// Makes the two passphrase files hold `next`.
     fn write(&self, next: &Pair<Secret>) -> anyhow::Result<()> {
         let file = Path::new(&self.file);
         let secondary_file = Path::new(&self.secondary_file);

@@ -23,6 +23,7 @@ impl Member {
     }
 }
 
+/// What a passphrase change has to do first, and which peers it leaves out.
 pub(super) struct Plan {
     /// If an interrupted change has left different primary passphrases: the fingerprint of the one that all hosts take first.
     pub(super) common: Option<String>,

@@ -1,7 +1,8 @@
 //! The messages between the command that changes the passphrase and its agent on each host.
 //!
-//! The agent prints [`GREETING`], and then answers each line of JSON with one. A *fingerprint* is a salted hash of a passphrase.
-//! The only secret that is sent is the new passphrase, and only to agents.
+//! The agent prints [`GREETING`], and then answers each line of JSON with one line of JSON. A
+//! *fingerprint* is a salted hash of a passphrase. The only secret that is sent is the new
+//! passphrase, and only to agents.
 
 use std::net::IpAddr;
 

@@ -130,7 +130,8 @@ impl Rounds<'_> {
         }
     }
 
-    /// Makes all members stop dialling the expelled peer, and the first take over its addresses. Returns their number.
+    /// Makes all members stop dialling the expelled peer, and the first member take over its
+    /// addresses. Returns their number.
     pub(super) fn remove(&mut self, name: &str) -> anyhow::Result<u64> {
         let addresses = self.plan.expelled_addresses.clone();
         self.ask_all(&Request::Forget { addresses }, None)?;

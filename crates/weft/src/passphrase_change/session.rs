@@ -31,6 +31,7 @@ const SSH_REMARKS: [&str; 5] = [
     "debug",
 ];
 
+/// The process that runs an agent, directly or through ssh, and the pipes to it.
 pub(super) struct Session {
     child: Child,
     /// `None` once it is closed, which ends the agent.

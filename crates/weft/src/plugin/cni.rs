@@ -56,7 +56,7 @@ fn serve(role: Role, input: &[u8]) -> Result<Option<Value>, Error> {
         Operation::Version(report) => return Ok(Some(report)),
         Operation::Add(add) => return self::add(role, &add, delegate.as_ref()).map(Some),
         Operation::Delete(id) => {
-            // The other plugin must not reuse the address before the interface is gone.
+            // The delegated IPAM plugin must not reuse the address before the interface is gone.
             if let Some(id) = &id {
                 delete(role, id)?;
             }
@@ -73,7 +73,8 @@ fn serve(role: Role, input: &[u8]) -> Result<Option<Value>, Error> {
             daemon::ready().map_err(|error| Error::new(Code::NotAvailable, error.to_string()))?;
             forward("STATUS")?;
         }
-        // Without a list, the other plugin would release the addresses of running containers.
+        // Without a list of valid attachments, the delegated IPAM plugin would release the
+        // addresses of running containers.
         Operation::CollectGarbage(None) => {}
         Operation::CollectGarbage(Some(request)) => collect_garbage(request, delegate)?,
     }
@@ -101,7 +102,9 @@ fn add(role: Role, add: &Add, delegate: Option<&Delegate<'_>>) -> Result<Value, 
         return attach(None);
     };
 
-    // `host-local` refuses a repeated ADD, and the DEL after that would release an address that is in use.
+    // If the endpoint exists, reuse its addresses instead of calling the delegated plugin.
+    // `host-local` refuses a repeated ADD, and the DEL that follows the failure would release an
+    // address that is in use.
     let existing =
         daemon::check(&add.id, netns.as_ref(), Wait::ForStart).map_err(failed(NOT_ALLOCATED))?;
     if let Some(assignment) = Assignment::of_existing(existing) {
@@ -127,7 +130,7 @@ fn delete(role: Role, id: &Id) -> Result<(), Error> {
     deleted.map_err(failed(NOT_RELEASED))
 }
 
-/// CRI-O replaces a pod whose CHECK fails, so an absent daemon is no failure.
+/// Performs CHECK. CRI-O replaces a pod whose CHECK fails, so an absent daemon is no failure.
 fn check(role: Role, check: &Check) -> Result<(), Error> {
     let netns = (role == Role::Network)
         .then(|| open(&check.netns))
@@ -145,7 +148,8 @@ fn check(role: Role, check: &Check) -> Result<(), Error> {
     check.compare(&checked.map_err(failed("unable to check the container"))?)
 }
 
-/// The other plugin runs only if the daemon has said which containers still have an interface, and must keep their addresses.
+/// Performs GC. The delegated IPAM plugin runs only after the daemon has said which containers
+/// still have an interface, because the plugin must keep their addresses.
 fn collect_garbage(request: GcRequest, delegate: Option<Delegate<'_>>) -> Result<(), Error> {
     let collected = daemon::collect_garbage(&request).map_err(failed(NOT_RELEASED))?;
     if !collected.errors.is_empty() {

@@ -25,7 +25,8 @@ const CRASH_TIMEOUT: Duration = Duration::from_secs(3);
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_PERIOD: Duration = Duration::from_millis(100);
 
-/// The daemon may hold back its response for as long as it lives.
+/// The client for all requests. It waits for a response for as long as the daemon passes the
+/// liveness checks.
 const CLIENT: Client = Client::new(CalledAs::Weft, argv0::WEAVE_NET, false).waiting("the daemon");
 
 /// Why a request failed, with a message that names the cause and the fix.
@@ -64,7 +65,8 @@ pub(super) fn add(request: &AddRequest, netns: Option<&Netns>) -> Result<Endpoin
 
     let send = |request: &AddRequest| post("/v1/endpoints/add", request, netns, Wait::ForStart);
     let added: Endpoint = match send(&request) {
-        // A daemon of an earlier release publishes no ports, which another network of the container may do.
+        // A daemon of an earlier release cannot publish ports. Repeat the request without them,
+        // because another network of the container may publish them.
         Err(error) if error.to_string().contains("unknown field `ports`") => {
             let ports = Vec::new();
             send(&AddRequest { ports, ..request })
@@ -88,7 +90,8 @@ pub(super) fn delete(id: &Id) -> Result<(), Error> {
     post::<Endpoint>("/v1/endpoints/delete", &request, None, Wait::Briefly).map(drop)
 }
 
-/// Deletes an endpoint that has an interface. Without a daemon it deletes only that, and the next daemon releases the rest.
+/// Deletes an endpoint that has an interface. Without a daemon it deletes only the interface, and
+/// the next daemon releases the rest.
 pub(super) fn delete_with_interface(id: &Id) -> Result<(), Error> {
     let deleted = delete(id);
     if !matches!(deleted, Err(Error::NotRunning(_))) {
@@ -168,6 +171,7 @@ fn post<A: DeserializeOwned>(
         .map_err(|error| Error::Other(format!("invalid response from the daemon: {error}")))
 }
 
+/// Sends a request, and repeats it while no daemon listens, for as long as `wait` allows.
 fn send(wait: Wait, request: impl Fn() -> Result<Response, Failure>) -> Result<Response, Error> {
     let mut absent_since = None;
     let mut has_announced_wait = false;
@@ -204,7 +208,8 @@ fn send(wait: Wait, request: impl Fn() -> Result<Response, Failure>) -> Result<R
 
 fn body_of(Response { status, body, .. }: Response) -> Result<String, Error> {
     let message = || match serde_json::from_str::<api::v1::Failure>(&body) {
-        // The hint for a request that has to wait names a flag of the command line.
+        // Leave out the hint of a 503 response. It names a command-line flag, which the caller of a
+        // plugin cannot use.
         Ok(api::v1::Failure {
             error,
             hint: Some(hint),

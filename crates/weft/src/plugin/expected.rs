@@ -12,11 +12,11 @@ use crate::base::variables::{has_usual_directories, run_dir, state_dir};
 /// What systemd is doing with `weft.service`.
 #[derive(Debug, PartialEq, Eq)]
 enum Service {
-    /// It is starting or restarting it, or will once other units have started.
+    /// systemd is starting or restarting the service, or will once other units have started.
     Starting,
-    /// It has stopped it since the boot, and will not start it again.
+    /// systemd has stopped the service since the boot, and will not start it again.
     Stopped,
-    /// It has not run it since the boot, or there is no such service.
+    /// systemd has not run the service since the boot, or there is no such service.
     Unused,
 }
 

@@ -17,7 +17,8 @@ const CHUNK_BYTES: u64 = 1 << 20;
 pub(super) fn replace(path: &Path, create: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let temporary = path.with_file_name(format!(".{name}.{}.tmp", std::process::id()));
-    // A container's process has the same id in every run, and an earlier one may have been killed.
+    // Remove a leftover temporary file. In a container this process has the same PID in every run,
+    // and an earlier run may have been killed.
     let _ = fs::remove_file(&temporary);
 
     let replaced = create(&temporary).and_then(|()| fs::rename(&temporary, path));

@@ -168,6 +168,7 @@ pub(crate) fn reconcile(
     Ok(found)
 }
 
+/// Returns the error context for a directory that cannot be written.
 fn failed(path: &Path) -> String {
     format!("cannot install into {}", path.display())
 }
@@ -209,7 +210,8 @@ fn configure(bin_dir: &Path, conf_dir: &Path, hairpin: bool) -> anyhow::Result<b
     Ok(hairpin.is_some())
 }
 
-/// Returns whether another plugin is installed. A container may be unable to follow a link to it.
+/// Returns whether another plugin is installed. A symbolic link counts without being followed,
+/// because its target may be invisible in a container.
 pub(super) fn has_plugin(bin_dir: &Path, name: &str) -> bool {
     fs::symlink_metadata(bin_dir.join(name)).is_ok()
 }
@@ -261,7 +263,8 @@ fn bandwidth_problem(bin_dir: &Path, conf_dir: &Path, limited_pods: &[String]) -
 
 /// Returns what an installed plugin reports for VERSION.
 fn versions(bin_dir: &Path, plugin: Chained) -> Vec<u8> {
-    /// Every release supports these. A container may be unable to run the plugin, or to follow a link to it.
+    /// The CNI versions that every release of the plugins supports. They are assumed if the plugin
+    /// cannot be run, as may happen in a container.
     const ASSUMED: &[u8] = br#"{"supportedVersions": ["0.3.0", "0.3.1"]}"#;
     let program = reference::program(bin_dir, plugin.name());
     delegate::run(&program, "VERSION", br#"{"cniVersion":"1.0.0"}"#)
@@ -348,6 +351,7 @@ pub(crate) fn problems(bin_dir: &Path, conf_dir: &Path) -> Option<Vec<String>> {
     Some(damaged.into_iter().chain(hidden).chain(missing).collect())
 }
 
+/// Reads a configuration up to the size limit. Anything but a regular file counts as empty.
 pub(super) fn read(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     if fs::metadata(path)?.is_file() {

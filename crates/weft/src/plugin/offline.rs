@@ -41,6 +41,7 @@ pub(super) fn check(id: &Id, netns: Netns) -> anyhow::Result<Checked> {
     Ok(checked)
 }
 
+/// Describes what is wrong with an attachment whose interface should be called `name`.
 fn problems(attachment: &Attachment, name: &str) -> Vec<String> {
     let port = &attachment.port;
     let mut problems = Vec::new();

@@ -13,6 +13,7 @@ use super::files::{EXECUTABLE, copy_program, create_directory, replace, write};
 
 /// The plugins without which pods do not start, or have no host ports.
 const PLUGINS: [&str; 2] = ["loopback", "portmap"];
+/// The loader and the C library that the plugins need.
 const LIBRARIES: [&str; 2] = ["ld.so", "libc.so.6"];
 /// The directory of those files in the image, and below the node's directory of plugins.
 const IN_IMAGE: &str = "/usr/lib/weft/cni";
@@ -50,7 +51,8 @@ fn copy(bin_dir: &Path, plugins: &[&str]) -> io::Result<()> {
     Ok(())
 }
 
-/// Returns the program to run for a plugin of the node. The image has no shell for a script.
+/// Returns the program to run for a plugin of the node. For a plugin that Weft installed, this
+/// bypasses the wrapper script, because the image has no shell.
 pub(super) fn program(bin_dir: &Path, name: &str) -> PathBuf {
     if is_ours(bin_dir, name) {
         bin_dir.join(ON_NODE).join(name)
@@ -59,13 +61,15 @@ pub(super) fn program(bin_dir: &Path, name: &str) -> PathBuf {
     }
 }
 
+/// Returns whether the plugin with this name is the wrapper script that Weft installs.
 fn is_ours(bin_dir: &Path, name: &str) -> bool {
     let path = bin_dir.join(name);
     let script = script(name);
     linux::system::file::read(&path, script.len()).is_ok_and(|content| content == script.as_bytes())
 }
 
-/// The script answers CHECK itself, because `portmap` 1.1 fails it for every pod without IPv6, and CRI-O then starts none with a host port.
+/// The script answers CHECK itself, because `portmap` 1.1 fails it for every pod without IPv6, and
+/// CRI-O then starts no pod with a host port.
 fn script(name: &str) -> String {
     format!(
         "#!/bin/sh\n\

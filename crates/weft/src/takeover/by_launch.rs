@@ -74,6 +74,7 @@ fn inherit_settings(plan: &Plan, given: &Given, config: &mut Config) -> Vec<Stri
     flags
 }
 
+/// Runs or resumes all steps of the takeover except the last, which starts the daemon.
 fn migrate(program: CalledAs, given: &Given, config: &Config) -> Outcome {
     first_start::refuse_running_router(program)?;
     let _lock = take_lock()?;
@@ -118,6 +119,8 @@ fn interrupted() -> anyhow::Result<Option<Journal>> {
     Ok(journal.filter(is_interrupted))
 }
 
+/// Plans the takeover from Weave Net's database at `path`. Fails if this launch cannot continue
+/// from it.
 fn plan(program: CalledAs, given: &Given, config: &Config, path: &Path) -> Result<Plan, Failure> {
     let container = weave_net::container_name();
     let engine = config.host.docker_address.as_deref();
@@ -195,6 +198,7 @@ fn refuse_other_range(
     }
 }
 
+/// Fails if Weave Net had a passphrase, and this launch has neither one nor `--no-encryption`.
 fn refuse_lost_passphrase(
     program: CalledAs,
     config: &Config,

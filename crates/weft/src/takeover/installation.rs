@@ -29,7 +29,7 @@ pub(super) struct Installation<'a> {
     pub(super) database: Database,
     pub(super) bridge: String,
     pub(super) switch: Option<Switch>,
-    /// The units that start or follow the router.
+    /// The units that start the router or wait on its container.
     pub(super) units: &'a [Unit],
     /// The group of Docker's users, if it is to keep its rights.
     pub(super) control_group: Option<String>,

@@ -20,6 +20,7 @@ const JOURNAL_NAME: &str = "weft.takeover.json";
 /// Size limit of the journal.
 const JOURNAL_BYTES_MAX: usize = 16 << 20;
 
+/// The plan of a takeover and its progress, as stored in the state directory.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Journal {
     pub(super) plan: Plan,
@@ -29,13 +30,16 @@ pub(super) struct Journal {
     pub(super) has_state: bool,
 }
 
+/// All that the steps of a takeover, and their undo, need to know.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Plan {
     /// A description of what was found, for the operator.
     pub(super) summary: String,
     /// The peer name.
     pub(super) name: String,
+    /// The router's container, if it has one.
     pub(super) container: Option<Container>,
+    /// The path of Weave Net's database on the host.
     pub(super) database: PathBuf,
     /// The container whose volume holds the database, and the database's path inside it.
     pub(super) volume: Option<(Container, String)>,
@@ -46,6 +50,7 @@ pub(super) struct Plan {
     pub(super) settings_file: PathBuf,
     pub(super) passphrase_file: Option<PathBuf>,
     pub(super) bridge: String,
+    /// Weave Net's bridge or datapath as it was found, if it had one.
     pub(super) switch: Option<Layout>,
     /// The datapath that Weave Net would create, given its flags.
     pub(super) datapath: Option<String>,
@@ -70,7 +75,7 @@ pub(super) struct Plan {
     /// The name by which those units know the router's container.
     #[serde(default)]
     pub(super) container_name: String,
-    /// The group that gets control.
+    /// The group for `--control-group`, whose members may use the control API.
     #[serde(default)]
     pub(super) control_group: Option<String>,
     /// Whether a launch made this plan. Only a launch can then start Weft, and `settings` is empty.
@@ -81,7 +86,7 @@ pub(super) struct Plan {
     pub(super) was_started_by_docker: bool,
 }
 
-/// A systemd service that starts or follows Weave Net.
+/// A systemd service that starts Weave Net or waits on its container.
 #[derive(Serialize, Deserialize)]
 pub(super) struct OldUnit {
     pub(super) name: String,

@@ -115,7 +115,8 @@ impl Knowledge {
             });
         }
 
-        // A container in the DNS domain whose own name is not registered must not get it from Weft either.
+        // A container in the DNS domain whose own name is not registered must not get that name
+        // from Weft either.
         let domain = format!(".{}", dns.domain.to_lowercase());
         for container in attached
             .iter()

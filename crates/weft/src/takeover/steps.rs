@@ -145,7 +145,7 @@ impl Step {
             }
             Self::WaitProgram => install_wait_programs(plan),
             Self::Start => {
-                refuse_beside_router()?;
+                refuse_if_router_runs()?;
                 start(plan)
             }
         }
@@ -177,7 +177,8 @@ impl Step {
 }
 
 fn stop_weave_net(plan: &Plan) -> anyhow::Result<()> {
-    // A router that stops removes its IPsec state but leaves its flows, which would then send plaintext.
+    // A router that stops removes its IPsec state but leaves its Open vSwitch flows, which would
+    // then send plaintext.
     if let Some(switch) = plan.switch() {
         switch.set_tunnels_up(false)?;
     }
@@ -229,7 +230,7 @@ fn describe_drop_ins(plan: &Plan) -> String {
 
 /// Fails if Weave Net could not continue from Weft's state.
 pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
-    changed(journal)?;
+    changes_since_import(journal)?;
     let advice = "make sure that all peers can reach each other, and try again when 'weft status' shows no address problems";
     daemon::lifecycle::weave::export(&state_dir())
         .map(drop)
@@ -242,7 +243,7 @@ pub(super) fn refuse_to_undo(journal: &Journal) -> anyhow::Result<()> {
 }
 
 /// Returns which side has changed since the import. Fails if neither Weft's state nor Weave Net's database is complete.
-fn changed(journal: &Journal) -> anyhow::Result<Changed> {
+fn changes_since_import(journal: &Journal) -> anyhow::Result<Changed> {
     let advice = crate::base::hints::line(
         "run 'weft reset --force' and 'weave reset' on this host and 'rmpeer' for this peer on another, then launch again",
     );
@@ -263,10 +264,10 @@ fn changed(journal: &Journal) -> anyhow::Result<Changed> {
 }
 
 fn import_state(journal: &mut Journal) -> anyhow::Result<()> {
-    refuse_beside_router()?;
+    refuse_if_router_runs()?;
 
     // If Weave Net has run since an earlier import, the imported state is outdated.
-    if changed(journal)?.by_original {
+    if changes_since_import(journal)?.by_original {
         retire(journal)?;
     }
 
@@ -283,14 +284,16 @@ fn import_state(journal: &mut Journal) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Writes Weft's state to Weave Net's database unless the database is current, and moves Weft's
+/// state aside.
 fn export_state(journal: &mut Journal) -> anyhow::Result<()> {
-    let changed = changed(journal)?;
+    let changed = changes_since_import(journal)?;
     let is_database_current =
         changed.by_original || (!changed.by_us && !router::processes().is_empty());
     if let Some(database) = daemon::lifecycle::weave::export(&state_dir())?
         && !is_database_current
     {
-        refuse_beside_router()?;
+        refuse_if_router_runs()?;
         replace(&journal.plan.database, &database.encode(), 0o660)?;
     }
 
@@ -306,7 +309,7 @@ fn retire(journal: &mut Journal) -> anyhow::Result<()> {
 }
 
 /// Fails if a Weave Net router is running. Two allocators with one peer name would hand out the same addresses.
-fn refuse_beside_router() -> anyhow::Result<()> {
+fn refuse_if_router_runs() -> anyhow::Result<()> {
     ensure!(
         router::processes().is_empty(),
         "something has restarted Weave Net: stop it and disable whatever started it"
@@ -355,7 +358,8 @@ fn start_weave_net(journal: &mut Journal) -> anyhow::Result<()> {
             switch.set_tunnels_up(true)?;
         }
 
-        // With its flags, the container would fail to start on a bridge.
+        // The container was launched with `--no-bridged-fastdp`, and would fail to start on the
+        // bridge that exists now. So it is not started.
         if plan.is_unbridged {
             plan.container = None;
         }
@@ -370,6 +374,7 @@ fn start_weave_net(journal: &mut Journal) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Removes Weft's firewall rules, and gives the bridge the datapath that Weave Net expects.
 fn restore_kernel_state(plan: &Plan) -> anyhow::Result<()> {
     weave::remove_our_rules()?;
 

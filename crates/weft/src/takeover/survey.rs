@@ -154,7 +154,7 @@ fn refuse_superseded(program: CalledAs, path: &Path) -> anyhow::Result<()> {
 
 /// Returns the router to take over. Fails if Weft cannot replace it, or any other router that is running.
 fn find_router(args: &TakeoverArgs) -> anyhow::Result<Option<Router>> {
-    refuse_beside_weft()?;
+    refuse_if_weft_has_run()?;
     let router = Router::find(&args.container)?;
     let running = Router::running();
     running
@@ -260,7 +260,7 @@ fn refuse_to_overwrite(path: &Path, text: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn refuse_beside_weft() -> anyhow::Result<()> {
+fn refuse_if_weft_has_run() -> anyhow::Result<()> {
     let directory = state_dir();
     ensure!(
         Lock::holder(&directory).is_none(),
@@ -276,6 +276,7 @@ fn refuse_beside_weft() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Fails if the router runs in Kubernetes, with `--awsvpc` or as a Docker managed plugin.
 pub(super) fn refuse_unsupported(router: &Router) -> anyhow::Result<()> {
     let has = |flag: &str| {
         router
@@ -321,6 +322,7 @@ pub(super) fn flags_of(router: &Router) -> anyhow::Result<Given> {
     }
 }
 
+/// Finds Weave Net's database from `--db-prefix`, the router's volumes or the usual places.
 fn database_path(
     args: &TakeoverArgs,
     router: Option<&Router>,

@@ -1,7 +1,8 @@
 //! Finds Weave Net's database, and records when Weft has superseded it.
 //!
-//! Once Weft has run, the database no longer says which addresses are in use. A marker beside it then has its digest. The
-//! marker outlives Weft's state, and stops applying when Weave Net runs again, because each start writes to the database.
+//! Once Weft has run, the database no longer says which addresses are in use. A marker file next to
+//! the database then holds the database's digest. The marker outlives Weft's state, and stops
+//! applying when Weave Net runs again, because each start writes to the database.
 
 use std::path::{Path, PathBuf};
 
@@ -63,7 +64,7 @@ pub(crate) fn file_name(prefix: &str) -> String {
 
 /// Looks for a database that still describes this host.
 pub(crate) fn find(search: &Search<'_>) -> Option<Found> {
-    if !is_weave_nets_namespace() {
+    if !is_in_weave_net_namespace() {
         return None;
     }
 
@@ -88,8 +89,10 @@ pub(crate) fn find(search: &Search<'_>) -> Option<Found> {
         .find(|found| found.path().exists() && !is_superseded(found.path()))
 }
 
-/// A daemon in a network namespace of its own shares the files and the Engine with the host, but not its network.
-fn is_weave_nets_namespace() -> bool {
+/// Returns whether this process is in the host's network namespace, or in one with Weave Net's
+/// bridge. A daemon in another namespace sees the host's files and Docker Engine, but Weave Net's
+/// database does not describe its network.
+fn is_in_weave_net_namespace() -> bool {
     let identity = |netns: Result<Netns, _>| netns.ok().map(|netns| netns.identity());
     let has_bridge = || {
         Netlink::open()
@@ -101,7 +104,8 @@ fn is_weave_nets_namespace() -> bool {
 
 /// Returns the possible paths in the volumes of Weave Net's containers, or `None` if the Engine cannot be asked.
 fn in_containers(engine: &str, search: &Search<'_>) -> Option<Vec<PathBuf>> {
-    // A request would start the Engine, and at boot that waits for Weft.
+    // A request would start the Engine by socket activation. At boot the Engine waits for Weft, so
+    // the two would wait for each other.
     if engine == DEFAULT_DOCKER_ADDRESS && systemd::is_docker_inactive() {
         return None;
     }
@@ -135,6 +139,7 @@ fn in_volumes() -> impl Iterator<Item = PathBuf> {
     volumes.map(|volume| volume.path().join(file_name("_data/weave")))
 }
 
+/// Returns the path of the file that marks a database as superseded.
 fn marker(database: &Path) -> PathBuf {
     database.with_added_extension(MARKER_EXTENSION)
 }

@@ -1,4 +1,6 @@
-//! Finds the systemd services that start or follow Weave Net, and adapts them with a drop-in. Their own files never change.
+//! Finds the systemd services that start or follow Weave Net, and adapts them with a drop-in. Their
+//! own files never change. A service *follows* Weave Net if it waits on the router's container, as
+//! `docker attach weave` does.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -72,7 +74,8 @@ impl Unit {
         }
     }
 
-    /// Returns the scripts that it runs when it starts, with the lines of each. Weave Net's own is not among them.
+    /// Returns the scripts that it runs when it starts, with the lines of each. Weave Net's `weave`
+    /// script is not among them.
     fn scripts(&self) -> impl Iterator<Item = (&str, Vec<String>)> {
         // A script is the program, or the first argument of an interpreter.
         let words = self
@@ -124,6 +127,7 @@ impl Unit {
         drop_in.is_some()
     }
 
+    /// Returns whether the unit, or a script of it, launches, starts or follows the router.
     fn concerns_router(&self) -> bool {
         let roles = [Role::Launch, Role::StartRouter, Role::Follow];
         roles.into_iter().any(|role| {
@@ -153,6 +157,7 @@ pub(crate) fn is_weave_net_script(path: &Path) -> bool {
     text.starts_with("#!") && text.contains("weaveexec")
 }
 
+/// Loads the units that match these names or patterns from systemd.
 fn show(names: &[&str], container: &str) -> anyhow::Result<Vec<Unit>> {
     let properties = [
         &["Id", "FragmentPath", "DropInPaths", "Wants"][..],

@@ -70,7 +70,7 @@ impl Given {
         flags.collect()
     }
 
-    /// Formats them as the first line of Weave Net's log does.
+    /// Formats the flags as the first line of Weave Net's log does.
     pub(crate) fn shown(&self) -> String {
         let flags = self
             .redacted()
@@ -278,6 +278,7 @@ struct Line {
 }
 
 impl Line {
+    /// Rewrites the typed arguments to clap's syntax.
     fn read(grammar: &Command, given: &[String]) -> Self {
         let mut line = Self {
             words: vec![grammar.get_name().to_owned()],
@@ -365,6 +366,7 @@ impl Line {
         self.typed[index].split('=').next()
     }
 
+    /// Converts clap's error to a usage error that quotes the flags as they were typed.
     fn mistake(&self, error: &clap::Error, root: &Command, verb: Option<&Command>) -> UsageError {
         let invalid = text(error, ContextKind::InvalidArg).unwrap_or_default();
         // clap writes the argument as in `--port <PORT>`, `--replace[=<REPLACE>]`, `[SECTION]`, `<PEER>...`

@@ -1,4 +1,5 @@
-//! The check of the Compose projects that this host lists.
+//! The check of the Compose projects in this host's `compose-projects` setting. Such a project is
+//! called *listed*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,34 +16,39 @@ use super::setup::{Setup, check};
 use crate::client::Client;
 use crate::commands::containers;
 
+/// How long Docker Engine may take to list its containers.
 const TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// An item of Docker's list of containers.
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
-struct Listed {
+struct ContainerSummary {
     labels: Option<BTreeMap<String, String>>,
     #[serde(default)]
     state: String,
 }
 
-impl Listed {
+impl ContainerSummary {
     fn service(&self) -> Option<Service> {
         Service::from_labels(self.labels.as_ref()?)
     }
 }
 
-/// Returns `None` if there is nothing to check. With `asks_all`, it compares the storage of all hosts.
+/// Checks the listed projects. Returns `None` if there is nothing to check. With `asks_all`, it
+/// compares the storage of all hosts.
 pub(super) fn projects(client: &Client, setup: &Setup, asks_all: bool) -> Option<Check> {
-    let is_listed_by_flag = setup.flag("compose-projects").is_some();
-    if setup.config.compose.is_empty() && !is_listed_by_flag {
+    let has_projects_flag = setup.flag("compose-projects").is_some();
+    if setup.config.compose.is_empty() && !has_projects_flag {
         return None;
     }
 
     let mut findings = Vec::new();
     if let Some(containers) = ask_docker(setup) {
         findings.extend(idle_projects(&setup.config.compose, &containers));
-        findings.extend(stopped_elsewhere(&setup.config.compose, &containers));
+        findings.extend(misplaced_stopped_containers(
+            &setup.config.compose,
+            &containers,
+        ));
     }
     if asks_all && setup.daemon.is_some() {
         let hosts = containers::ask(client).unwrap_or_default();
@@ -60,7 +66,8 @@ pub(super) fn projects(client: &Client, setup: &Setup, asks_all: bool) -> Option
     ))
 }
 
-fn ask_docker(setup: &Setup) -> Option<Vec<Listed>> {
+/// Returns all containers, including stopped ones, or `None` if Docker Engine cannot be asked.
+fn ask_docker(setup: &Setup) -> Option<Vec<ContainerSummary>> {
     let address = setup
         .flag("docker-api")
         .or(setup.config.host.docker_address.as_deref())?;
@@ -71,9 +78,11 @@ fn ask_docker(setup: &Setup) -> Option<Vec<Listed>> {
     serde_json::from_str(&response.body).ok()
 }
 
-/// Compose names a project after its directory, so a listed one without containers may run here under another name.
-fn idle_projects(listing: &Listing, containers: &[Listed]) -> Vec<Trouble> {
-    let services = containers.iter().filter_map(Listed::service);
+/// Reports each listed project that has no container here. Compose names a project after its
+/// directory, so the project may be running under another name. The finding therefore also names
+/// the unlisted projects.
+fn idle_projects(listing: &Listing, containers: &[ContainerSummary]) -> Vec<Trouble> {
+    let services = containers.iter().filter_map(ContainerSummary::service);
     let present = BTreeSet::from_iter(services.map(|service| service.project));
     let listed = listing.projects();
     let unlisted = Vec::from_iter(
@@ -102,13 +111,17 @@ fn idle_projects(listing: &Listing, containers: &[Listed]) -> Vec<Trouble> {
     idle.map(describe).collect()
 }
 
-/// A stopped container can return with its restart policy. The daemon reports those that run.
-fn stopped_elsewhere(listing: &Listing, containers: &[Listed]) -> Vec<Trouble> {
+/// Reports the stopped containers of services that belong on another host, because a restart policy
+/// can start them again. The daemon itself reports such containers while they run.
+fn misplaced_stopped_containers(
+    listing: &Listing,
+    containers: &[ContainerSummary],
+) -> Vec<Trouble> {
     let stopped = containers
         .iter()
         .filter(|container| container.state == "exited");
     let misplaced = stopped
-        .filter_map(Listed::service)
+        .filter_map(ContainerSummary::service)
         .filter(|service| listing.placement(service) == Placement::Elsewhere);
     let describe = |Service { project, name, .. }| {
         let evidence = format!(

@@ -17,6 +17,7 @@ use crate::base::variables::state_dir;
 use crate::client;
 use crate::client::diagnose;
 
+/// The timeout of the liveness check and of other small requests.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 /// The status of a large network has megabytes, so a daemon that is known to respond gets longer for it.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -57,7 +58,9 @@ pub(super) fn ask(program: CalledAs) -> (Check, Option<Daemon>, bool) {
         );
     }
 
-    // A successor that fails to take over logs a fatal error too, but the daemon then still listens, or was stopped later.
+    // A fatal error in the log does not prove a crash: the new process of a failed upgrade or
+    // reload logs one too. In that case the old daemon still listens, or the user has stopped it
+    // since.
     let is_gone =
         matches!(response, Err(RequestError::Connect { .. })) && !is_stopped_by_user(&state_dir());
     match (
@@ -74,7 +77,7 @@ pub(super) fn ask(program: CalledAs) -> (Check, Option<Daemon>, bool) {
             Kind::DaemonHangs,
             format!(
                 "the daemon does not respond: {}",
-                diagnose::held_up(program, pid).0
+                diagnose::unresponsive_state(program, pid).0
             ),
             true,
         ),

@@ -26,6 +26,7 @@ pub(super) fn links() -> Vec<Link> {
         .unwrap_or_default()
 }
 
+/// Checks the kernel features that Weft needs, by trying them in a new network namespace.
 pub(super) fn kernel(setup: &Setup) -> Check {
     // A daemon that runs reports on its own fast datapath.
     let with_fastdp = setup.config.host.fastdp && !setup.is_running;
@@ -64,6 +65,7 @@ pub(super) fn kernel(setup: &Setup) -> Check {
     )
 }
 
+/// Checks that the daemon's ports are free, unless a daemon runs.
 pub(super) fn ports(setup: &Setup) -> Check {
     if setup.is_running {
         return skipped("ports", "a daemon runs");
@@ -143,7 +145,7 @@ pub(super) fn firewall(setup: &Setup) -> Check {
             "a peer is connected; 'weft doctor --peer' on another host tries the ports",
         );
     }
-    let Some((link, source, own)) = outside(setup) else {
+    let Some((link, source, own)) = underlay_interface(setup) else {
         return skipped("firewall", "no interface leads to other hosts");
     };
 
@@ -171,9 +173,9 @@ pub(super) fn firewall(setup: &Setup) -> Check {
     )
 }
 
-/// Returns the interface towards the first peer, or else that of the default route or any other, with a source address there
-/// and its own address.
-fn outside(setup: &Setup) -> Option<(Link, Cidr, IpAddr)> {
+/// Returns the interface towards the first peer, or else that of the default route or any other,
+/// with the source address for a simulated packet from a peer, and the interface's own address.
+fn underlay_interface(setup: &Setup) -> Option<(Link, Cidr, IpAddr)> {
     let mut netlink = Netlink::open().ok()?;
     let peer = setup.first_peer().filter(IpAddr::is_ipv4);
 
@@ -202,6 +204,7 @@ fn outside(setup: &Setup) -> Option<(Link, Cidr, IpAddr)> {
     })
 }
 
+/// Checks that no route of the host overlaps the IPv4 or IPv6 allocation range.
 pub(super) fn routes(setup: &Setup) -> Check {
     let range: Option<Cidr> = match &setup.daemon {
         Some(daemon) => daemon
@@ -267,7 +270,8 @@ fn overlap(setup: &Setup, route: &Overlap, range: Cidr) -> Trouble {
         finding(Kind::RouteOverlap, evidence)
     };
 
-    // A wider route loses against that of the bridge.
+    // A route with a shorter prefix than the range takes no traffic from the bridge, because the
+    // longest prefix wins.
     let can_capture = route.destination.prefix_len() >= range.prefix_len();
     let mut troubles = setup
         .daemon
@@ -287,6 +291,7 @@ fn overlap(setup: &Setup, route: &Overlap, range: Cidr) -> Trouble {
     }
 }
 
+/// Checks that the state directory is writable and has free space, and that the state file opens.
 pub(super) fn state(setup: &Setup) -> Check {
     let wanted = &setup.config.host.state_dir;
     let directory = wanted
@@ -338,6 +343,8 @@ fn damage(file: &Path) -> Option<String> {
     )
 }
 
+/// Checks that the conntrack table, the neighbour tables and the bridge's ports are below 90% of
+/// their limits.
 pub(super) fn tables(setup: &Setup) -> Check {
     let sysctl = |name: &str| {
         fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/")))

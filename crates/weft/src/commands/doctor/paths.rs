@@ -8,7 +8,8 @@ use wire::quote::printable;
 
 use super::setup::{Setup, check, skipped};
 
-/// How a tunnel's `reason` ends if the preferred kind is not in use, and what that says about this kind.
+/// The suffixes of a tunnel's `reason` when the preferred kind of tunnel is not in use, each with
+/// its explanation.
 const CAUSES: [(&str, &str); 6] = [
     ("-not-established", "has had no answer yet"),
     ("-blocked", "has stopped getting answers"),
@@ -20,6 +21,7 @@ const CAUSES: [(&str, &str); 6] = [
 /// The kinds of tunnel that can be preferred.
 const KINDS: [&str; 3] = ["wireguard", "fastdp", "sleeve"];
 
+/// Checks that no established connection uses a fallback tunnel.
 pub(super) fn preferred(setup: &Setup) -> Check {
     let connections = setup
         .daemon
@@ -33,6 +35,7 @@ pub(super) fn preferred(setup: &Setup) -> Check {
     check("paths", "no peer is on a fallback tunnel", findings)
 }
 
+/// Returns a finding if the connection uses another kind of tunnel than the preferred one.
 fn fallback(connection: &Connection) -> Option<Trouble> {
     let tunnel = connection.tunnel.as_ref()?;
     let reason = tunnel.reason.as_deref()?;

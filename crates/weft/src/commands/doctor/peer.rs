@@ -13,6 +13,7 @@ use wire::quote::printable;
 use super::setup::{Setup, check, skipped};
 use crate::client::Client;
 
+/// The timeout of each name lookup, TCP connect and read.
 const TIMEOUT: Duration = Duration::from_millis(1200);
 
 /// Returns a check for the TCP port and one for each UDP port that this host uses.
@@ -43,7 +44,7 @@ pub(super) fn ports(client: &Client, setup: &Setup, host: &str) -> Vec<Check> {
         if tcp.iter().all(|check| check.findings.is_empty()) {
             return [tcp, udp].concat();
         }
-        // Without TCP, lost datagrams do not show that UDP in particular is blocked.
+        // If TCP fails too, lost datagrams do not show that UDP in particular is blocked.
         let undecided = udp.into_iter().map(|check| match check.findings.first() {
             Some(finding) => skipped(
                 "peer",
@@ -96,6 +97,7 @@ fn resolve(setup: &Setup, host: &str) -> Option<SocketAddr> {
     })
 }
 
+/// Checks that a peer accepts a TCP connection at this address and sends its protocol header.
 fn tcp(address: SocketAddr) -> Check {
     let failed = |kind, what: &str| {
         check(
@@ -134,7 +136,8 @@ fn tcp(address: SocketAddr) -> Check {
     }
 }
 
-/// Without the peer's help, only an ICMP error says anything about a UDP port.
+/// Checks one UDP port. `arrived` has the ports on which the peer has confirmed our datagrams. If
+/// the peer cannot confirm any, only an ICMP error says anything about the port.
 fn udp(address: SocketAddr, arrived: Option<&[u16]>) -> Check {
     let blocked = |why: String| {
         check(
@@ -172,6 +175,7 @@ fn udp(address: SocketAddr, arrived: Option<&[u16]>) -> Check {
     }
 }
 
+/// Sends one datagram, and waits briefly for a reply or an ICMP error.
 fn send_one(address: SocketAddr) -> std::io::Result<()> {
     let any = if address.is_ipv4() {
         IpAddr::V4(Ipv4Addr::UNSPECIFIED)

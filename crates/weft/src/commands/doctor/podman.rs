@@ -18,7 +18,8 @@ use wire::quote::printable;
 use super::setup::{Setup, check, skipped};
 
 const NAME: &str = "podman";
-/// How long a container's DNS server may take. Podman's asks Weft's on the same host.
+/// How long a container's DNS server may take. Podman's DNS server forwards the query to Weft's on
+/// the same host.
 const TIMEOUT: Duration = Duration::from_millis(1200);
 /// How many containers are checked at once.
 const AT_ONCE: usize = 64;
@@ -26,7 +27,9 @@ const DNS_PORT: u16 = 53;
 
 /// The addresses of this host at which a container can find a DNS server.
 struct Servers {
+    /// The addresses of Weft's DNS server.
     weft: Vec<IpAddr>,
+    /// All addresses of this host. A DNS server at one that is not Weft's is taken for Podman's.
     host: Vec<IpAddr>,
 }
 
@@ -114,7 +117,8 @@ impl Servers {
         })
     }
 
-    /// Returns why a container cannot rely on Weft's names. `name` is one of its own.
+    /// Returns why a container cannot rely on Weft's names. `name` is one of the container's own
+    /// DNS names.
     fn examine(&self, attachment: &Attachment, name: &Hostname) -> Option<Trouble> {
         let files = attachment.netns.resolver_files().ok()??;
         let listed = names::resolv::nameservers(&files.resolv_conf).into_iter();
@@ -150,6 +154,7 @@ impl Servers {
     }
 }
 
+/// Sends a DNS query for `name` to `server`, and returns whether the response has an address.
 fn resolves(server: IpAddr, name: &Hostname) -> io::Result<bool> {
     let any: IpAddr = match server {
         IpAddr::V4(_) => Ipv4Addr::UNSPECIFIED.into(),
@@ -165,7 +170,8 @@ fn resolves(server: IpAddr, name: &Hostname) -> io::Result<bool> {
     let bytes = socket.recv(&mut response)?;
     Ok(match lookup.addresses(&response[..bytes]) {
         Ok(addresses) => !addresses.is_empty(),
-        // Many containers can share the name.
+        // A truncated response counts as success: the name has many addresses, because many
+        // containers share it.
         Err(error) => matches!(error, names::LookupError::Truncated),
     })
 }

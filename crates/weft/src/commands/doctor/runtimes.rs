@@ -10,8 +10,10 @@ use report::health::Kind;
 
 use super::setup::{Setup, check, skipped};
 
+/// How long Docker Engine may take to respond.
 const TIMEOUT: Duration = Duration::from_millis(1200);
 
+/// Checks that Docker Engine responds on its Unix socket.
 pub(super) fn docker(setup: &Setup) -> Check {
     let address = setup
         .flag("docker-api")

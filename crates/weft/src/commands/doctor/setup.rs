@@ -20,11 +20,12 @@ pub(super) struct Setup {
     pub(super) config: Config,
     /// The status of a daemon that responds, and the flags that it runs with.
     pub(super) daemon: Option<Daemon>,
-    /// Whether a daemon holds the state, even one that does not respond.
+    /// Whether a daemon holds the lock of the state directory, even one that does not respond.
     pub(super) is_running: bool,
 }
 
 impl Setup {
+    /// Returns the value of a flag of the running daemon.
     pub(super) fn flag(&self, name: &str) -> Option<&str> {
         self.daemon.as_ref()?.flags.get(name).map(String::as_str)
     }
@@ -49,6 +50,7 @@ impl Setup {
         [port, port.saturating_add(1 + u16::from(is_encrypted))]
     }
 
+    /// Returns the first configured peer that is given as an IP address.
     pub(super) fn first_peer(&self) -> Option<IpAddr> {
         let given = self
             .daemon
@@ -60,6 +62,7 @@ impl Setup {
     }
 }
 
+/// Returns the result of a check. `note` is shown if there are no findings.
 pub(super) fn check(name: &str, note: impl Into<String>, findings: Vec<Trouble>) -> Check {
     Check {
         name: name.to_owned(),

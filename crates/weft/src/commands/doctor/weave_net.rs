@@ -14,12 +14,14 @@ use crate::weave_net::database::{self, Search};
 use crate::weave_net::router::Router;
 use crate::weave_net::{self, units};
 
+/// The interfaces that only Weave Net creates.
 const INTERFACES: [&str; 3] = [
     linux::weave::DEFAULT_DATAPATH,
     "vethwe-datapath",
     "vxlan-6784",
 ];
 
+/// Checks for remains of Weave Net, and for anything that would start it again.
 pub(super) fn leftovers(setup: &Setup) -> Check {
     let engine = setup
         .flag("docker-api")
@@ -58,6 +60,7 @@ pub(super) fn leftovers(setup: &Setup) -> Check {
     check("weave", "nothing of Weave Net is left", findings)
 }
 
+/// Describes Weave Net's interfaces and iptables chains that exist on this host.
 fn in_kernel() -> Vec<String> {
     let links = super::host::links()
         .into_iter()
@@ -72,8 +75,9 @@ fn in_kernel() -> Vec<String> {
     found
 }
 
+/// Returns the text of a finding if Docker will start Weave Net's container again.
 fn restarting_container(engine: Option<&str>, name: &str) -> Option<String> {
-    // A request would start the Engine.
+    // Do not query an inactive Docker Engine, because socket activation would start it.
     let engine = engine
         .filter(|engine| *engine != DEFAULT_DOCKER_ADDRESS || !systemd::is_docker_inactive())?;
     let router = Router::of_name(engine, name).ok()??;
@@ -88,6 +92,7 @@ fn restarting_container(engine: Option<&str>, name: &str) -> Option<String> {
     })
 }
 
+/// Returns the text of a finding for each enabled systemd unit that starts Weave Net.
 fn starting_units(container: &str) -> Vec<String> {
     let mut evidence = Vec::new();
     for unit in units::find(container)

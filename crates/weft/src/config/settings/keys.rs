@@ -27,10 +27,12 @@ pub(crate) struct Key {
     pub(crate) name: String,
     /// Its flag without the dashes, or [`PEERS`].
     pub(crate) flag: String,
+    /// The declaration of its flag.
     pub(crate) arg: Arg,
     kind: Kind,
 }
 
+/// The type of a key's value.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Kind {
     Switch,

@@ -17,8 +17,10 @@ pub(super) fn warning(program: CalledAs, status: &Status) -> Option<String> {
     cause.map(|cause| format!("this will disconnect this host from all its peers: {cause}"))
 }
 
+/// Returns the warning's text if the reload would drop the only passphrase that the peers have.
 fn lost_passphrase(program: CalledAs, running: &Running, status: &Status) -> Option<String> {
-    // Once a peer has a second passphrase, this host cannot tell whether the one in its file is that one.
+    // Warn only while all peers have just the old passphrase. Once a peer has a second one, this
+    // host cannot tell whether its own file holds that second passphrase.
     let have_only_old = status.passphrase_change.as_ref().is_none_or(|change| {
         let mut others = change.hosts.iter().filter(|host| host.name != status.name);
         !change.hosts.is_empty()
@@ -43,6 +45,8 @@ fn lost_passphrase(program: CalledAs, running: &Running, status: &Status) -> Opt
     })
 }
 
+/// Returns the warning's text if all tunnels use the TCP fallback, and the reload would turn that
+/// off.
 fn lost_tunnel(running: &Running, status: &Status) -> Option<String> {
     let established = status
         .connections

@@ -23,6 +23,7 @@ const OUTSIDE: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0xffff, 0, 0, 0, 0, 1)),
 ];
 
+/// Returns the shell command that sets up another host and connects it to this one.
 pub(super) fn line(program: CalledAs, draft: &Draft, status: &Status) -> String {
     let listening = draft.value("host");
     let bridge = draft.value("weave-bridge");

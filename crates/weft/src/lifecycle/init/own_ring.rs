@@ -25,8 +25,9 @@ const SHORT_ID_CHARS: usize = 12;
 pub(crate) struct Membership {
     /// The peer names of the other hosts that it knows.
     pub(crate) others: BTreeSet<String>,
+    /// Whether its IPAM ring is initialised.
     has_ring: bool,
-    /// Its own peer name, if it owns a share of its ring.
+    /// Its own peer name, if it owns a range in its IPAM ring.
     owner_name: Option<String>,
     /// A description of each container that has an address.
     users: Vec<String>,
@@ -58,6 +59,7 @@ impl Membership {
         })
     }
 
+    /// Reads the membership from the state of a stopped daemon.
     fn stored() -> anyhow::Result<Self> {
         let database = daemon::lifecycle::weave::export(&state_dir())?.unwrap_or_default();
         let Some((own_name, ring)) = database.ring else {
@@ -90,7 +92,8 @@ impl Membership {
         self.has_ring && self.others.is_empty()
     }
 
-    /// Returns whether the host still counts a share as its own, although the network with these `members` has taken it over.
+    /// Returns whether the host still believes that it owns an address range, although the network
+    /// with these `members` has taken that range over.
     pub(crate) fn was_removed_from(&self, members: &BTreeSet<String>) -> bool {
         let is_missing = self
             .owner_name

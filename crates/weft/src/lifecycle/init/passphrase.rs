@@ -182,6 +182,7 @@ impl Choice {
         })
     }
 
+    /// Sets the passphrase that the inviter has sent.
     pub(crate) fn granted(self, password: Option<Password>) -> Self {
         Self { password, ..self }
     }
@@ -213,7 +214,8 @@ impl Choice {
         }
         match &self.secondary {
             Some(secondary) => write_file(&self.secondary_file, secondary)?,
-            // It belongs to a change that this host has missed the end of, and an expelled host may know it.
+            // A leftover secondary passphrase is from a change whose end this host has missed.
+            // Remove it, because an expelled host may know it.
             None if self.stored.is_some() => files::remove(&self.secondary_file)?,
             None => {}
         }

@@ -41,7 +41,8 @@ impl Connection {
         let offering = key.offer(&random::bytes()?);
         stream.write_all(&[&MARKER[..], offering.bytes()].concat())?;
 
-        // A daemon answers with its own header, or resets the connection because of ours.
+        // A daemon answers with its own header, or resets the connection because it does not accept
+        // our marker.
         let start = read_array(&stream, deadline)
             .map_err(|error| if_closed(error, DialError::NoInviter))?;
         if start != *MARKER {

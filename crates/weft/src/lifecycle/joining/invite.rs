@@ -1,6 +1,7 @@
 //! `invite`: prints an invitation, and gives the passphrase to the first host that presents it.
 //!
-//! The secret lives only in this process. The daemon passes it the connections that begin with the marker.
+//! The secret lives only in this process. The daemon passes it the connections that begin with the
+//! invitation protocol's marker instead of a peer's header.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -42,6 +43,7 @@ use crate::config::settings;
 use crate::lifecycle::init::next_host::{FURTHER_PEERS, own_addresses, quote};
 use crate::lifecycle::running::{Running, is_passphrase_of_daemon};
 
+/// How long an invitation is valid.
 const LIFETIME_MINUTES: u64 = 15;
 /// The lock that keeps a second `invite` from taking the socket.
 const LOCK_NAME: &str = "weft.invite.lock";
@@ -89,12 +91,14 @@ pub(crate) fn invite(client: &Client, args: &InviteArgs) -> Outcome {
     announce(client, &invitation)?;
     let newcomer = wait_for_newcomer(client, &newcomers, running.pid);
 
-    // Every other claim is refused from here on.
+    // From here on, any other host that asks for the passphrase is refused.
     drop(newcomers);
     files::remove(&run_dir().join(INVITE_SOCKET))?;
     admit(client, newcomer?, password.as_ref())
 }
 
+/// Fails if the daemon runs another version than this command, or a passphrase change is in
+/// progress.
 fn refuse_unready_daemon(client: &Client, status: &Status) -> Outcome {
     let program = client.program;
     if status.version != env!("CARGO_PKG_VERSION") {
@@ -195,6 +199,8 @@ fn addresses(
     Ok(addresses)
 }
 
+/// Describes the network for a joining host: its shared settings, its members and some peers to
+/// connect to.
 fn network(status: &Status, mut flags: BTreeMap<String, String>) -> Network {
     flags.retain(|flag, value| {
         SharedSetting::find(flag).is_some_and(|setting| setting.is_passed_on(value))
@@ -254,13 +260,15 @@ fn listen(reception: Reception) -> anyhow::Result<Receiver<Newcomer>> {
     let reception = Arc::new(reception);
     std::thread::Builder::new().spawn(move || {
         for daemon in listener.incoming().flatten() {
-            // Each thread holds one reference.
+            // Each serving thread holds one reference, so the reference count limits the
+            // connections.
             if Arc::strong_count(&reception) > CONNECTIONS_MAX {
                 continue;
             }
             let reception = Arc::clone(&reception);
             let sender = sender.clone();
-            // A failed attempt spends nothing, and its own end reports it.
+            // A failed attempt does not use up the invitation, and the joining host reports the
+            // error, so it is ignored here.
             let _ = std::thread::Builder::new().spawn(move || reception.serve(&daemon, &sender));
         }
     })?;
@@ -268,7 +276,8 @@ fn listen(reception: Reception) -> anyhow::Result<Receiver<Newcomer>> {
 }
 
 impl Reception {
-    /// Takes one connection from the daemon, and serves it up to the claim.
+    /// Takes one connection from the daemon, and serves it until the joining host asks for the
+    /// passphrase.
     fn serve(&self, daemon: &UnixStream, newcomers: &Sender<Newcomer>) -> io::Result<()> {
         daemon.set_read_timeout(Some(connection::TIMEOUT))?;
         let mut passed = ReceivedFdMessage::receive(daemon)?;

@@ -1,6 +1,6 @@
 //! `join`: gets the shared settings and the passphrase by an invitation, and sets the host up like `init`.
 //!
-//! Asking for the passphrase spends the invitation, so every check comes before that.
+//! Asking for the passphrase uses up the invitation, so every check comes before that.
 
 use std::io::ErrorKind;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
@@ -204,7 +204,7 @@ fn prepare(
 ) -> Result<(Config, Choice), Failure> {
     let program = client.program;
     let network = &inviter.network;
-    set_up.gives_up_ring = must_start_afresh(client, set_up.status.as_ref(), network)?;
+    set_up.gives_up_ring = must_discard_ring(client, set_up.status.as_ref(), network)?;
     refuse_conflicting_flags(program, network, given)?;
 
     let draft = &mut set_up.draft;
@@ -229,8 +229,9 @@ fn prepare(
     Ok((config, Choice::pending(&set_up.draft)?))
 }
 
-/// Returns whether the host was tried alone, or was removed from the network. Fails if its addresses could collide with the network's.
-fn must_start_afresh(
+/// Returns whether the host must discard its IPAM ring, because it has run alone or was removed
+/// from the network. Fails if its addresses could collide with the network's.
+fn must_discard_ring(
     client: &Client,
     status: Option<&Status>,
     network: &Network,
@@ -250,7 +251,8 @@ fn must_start_afresh(
         membership.refuse_used_addresses(program)?;
         return Ok(true);
     }
-    // A member that has missed a change of the passphrase comes back this way.
+    // A host that knows other hosts is refused only if none of them is in this network. A member
+    // that has missed a passphrase change can therefore join again.
     if !membership.others.is_empty() && membership.others.is_disjoint(&network.members) {
         let hint =
             format!("leave that with '{program} reset', which takes this host's containers off it");
@@ -263,10 +265,12 @@ fn must_start_afresh(
     Ok(false)
 }
 
+/// Fails if a flag of `join` contradicts a setting that must be the same on all hosts.
 fn refuse_conflicting_flags(program: CalledAs, network: &Network, given: &Given) -> Outcome {
     for setting in SharedSetting::ALL {
         let flag = setting.flag();
-        // Naming the default range accepts that it overlaps a route.
+        // Allow the default range as a flag even if the network does not set it. That is how a user
+        // accepts that the range overlaps a route.
         let default = (*setting == SharedSetting::Range).then_some(DEFAULT_RANGE);
         let shared = network.settings.get(flag).map(String::as_str).or(default);
 
@@ -311,7 +315,8 @@ fn apply_shared_settings(
     Ok(replaced)
 }
 
-/// Returns the inviter, and the further peers that this host can reach. One that it cannot would be a health condition.
+/// Returns the inviter, and the further peers that this host can reach. An unreachable peer is left
+/// out, because the daemon would report it as a health condition.
 fn peers(draft: &Draft, inviter: &Inviter) -> Vec<String> {
     let own_port = draft.value("port").and_then(|port| port.parse().ok());
     let peer = |host: &str, port: u16| match (
@@ -327,7 +332,8 @@ fn peers(draft: &Draft, inviter: &Inviter) -> Vec<String> {
     let further = inviter.network.peers.iter().take(next_host::FURTHER_PEERS);
     for address in further.filter_map(|text| text.parse::<SocketAddr>().ok()) {
         let connected = TcpStream::connect_timeout(&address, PEER_DIAL_TIMEOUT);
-        // A host that is connected already is among the inviter's peers.
+        // Skip this host's own address, which is among the inviter's peers if this host is already
+        // connected.
         let source = connected.and_then(|stream| stream.local_addr());
         if source.is_ok_and(|source| source.ip() != address.ip()) {
             peers.push(peer(&address.ip().to_string(), address.port()));
@@ -336,7 +342,7 @@ fn peers(draft: &Draft, inviter: &Inviter) -> Vec<String> {
     peers
 }
 
-/// Spends the invitation, and returns the passphrase if the network has one.
+/// Uses up the invitation, and returns the passphrase if the network has one.
 fn claim(
     program: CalledAs,
     inviter: &mut Inviter,
@@ -391,6 +397,7 @@ fn finish(
     Ok(status.name)
 }
 
+/// Returns the first health condition of one of these kinds.
 fn trouble<'a>(status: &'a Status, kinds: &[Kind]) -> Option<&'a api::v1::status::Trouble> {
     let mut troubles = status.troubles.iter();
     troubles.find(|trouble| kinds.iter().any(|kind| kind.id() == trouble.id))

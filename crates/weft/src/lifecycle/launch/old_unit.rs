@@ -1,4 +1,5 @@
-//! A launch on a host whose units were written for Weave Net. Its router ran in a container, and not in a unit.
+//! A launch on a host whose units were written for Weave Net. Weave Net's router ran in a
+//! container, and not in a unit.
 
 use std::process::{Command, Stdio};
 
@@ -24,7 +25,7 @@ pub(super) struct Supervision {
 }
 
 /// Returns whether a unit calls `weave launch` although `weft.service` has already started the daemon, as it does at boot.
-pub(super) fn is_served(program: CalledAs) -> bool {
+pub(super) fn is_daemon_started_by_service(program: CalledAs) -> bool {
     let daemon = || Lock::holder(&state_dir());
     program == CalledAs::Weave
         && units::own().is_some()
@@ -55,13 +56,15 @@ pub(super) fn supervision(program: CalledAs, no_restart: bool) -> anyhow::Result
         return Err(refusal(&unit));
     }
     Ok(Supervision {
-        // Without the command that followed the container, the unit no longer notices a crash.
+        // The unit used to notice a crash through a command such as `docker attach`. Weft's drop-in
+        // has removed that command, so the supervisor has to restart the daemon.
         restarts: follows || !no_restart,
         leaves_unit: !unit.definition.keeps_launched_processes(),
     })
 }
 
-/// Fails in a unit whose script follows the container, which no drop-in can change.
+/// Fails in a unit whose script waits on Weave Net's container (as `docker attach` does), which no
+/// drop-in can change.
 pub(super) fn refuse_following_script(program: CalledAs) -> anyhow::Result<()> {
     if program == CalledAs::Weave
         && let Some(unit) = units::own()
@@ -72,6 +75,7 @@ pub(super) fn refuse_following_script(program: CalledAs) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Returns the error for a unit that waits on Weave Net's container.
 fn refusal(unit: &Unit) -> anyhow::Error {
     let name = &unit.name;
     anyhow!(
@@ -95,7 +99,8 @@ pub(super) fn keep_start_at_boot(program: CalledAs) {
     let remedy = if !systemd::is_usable() {
         "have your init system run this launch at boot, before Docker".to_owned()
     } else {
-        // An existing settings file is the operator's decision, and a unit cannot wait for another.
+        // Do not run `init` if the operator already has a settings file. Do not run it from inside
+        // a systemd unit either, because that unit cannot wait for `weft.service` to start.
         let may_init = !settings_file().exists() && variables::read("INVOCATION_ID").is_none();
         if may_init && systemd::check_service().is_ok() && init().unwrap_or(false) {
             return eprintln!(

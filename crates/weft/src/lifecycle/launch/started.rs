@@ -74,7 +74,7 @@ pub(super) fn wait(
         let last_line = log.lines().next_back().and_then(diagnose::message);
         let daemon = Lock::holder(&state_dir());
         if let Some(pid) = daemon.filter(|pid| diagnose::is_stopped(*pid)) {
-            let (why, hint) = diagnose::held_up(program, pid);
+            let (why, hint) = diagnose::unresponsive_state(program, pid);
             let message = format!(
                 "{program}: the daemon failed to start: {why}\n{}",
                 hints::line(&hint)
@@ -84,7 +84,7 @@ pub(super) fn wait(
 
         let (state, hint) = match daemon {
             Some(pid) => {
-                let (state, hint) = diagnose::held_up(program, pid);
+                let (state, hint) = diagnose::unresponsive_state(program, pid);
                 (state, Some(hint))
             }
             None => ("it has not started".to_owned(), None),

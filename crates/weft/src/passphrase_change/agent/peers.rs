@@ -21,7 +21,7 @@ use crate::lifecycle::running::Running;
 use crate::passphrase_change::addresses_of;
 use crate::passphrase_change::protocol::{Pair, Survey};
 
-/// How many neighbours take the place of a host's last configured peer.
+/// How many neighbours become configured peers of a host whose only configured peer is expelled.
 const SUBSTITUTES: usize = 3;
 /// Longer than a daemon takes to notice that it has no route to a peer, and shorter than it waits before it reports that.
 const ABSENCE_DELAY: Duration = Duration::from_secs(3);
@@ -41,6 +41,7 @@ pub(super) fn exposed(running: &Running) -> anyhow::Result<Vec<IpAddr>> {
         .collect())
 }
 
+/// Builds this host's description from the daemon's status.
 pub(super) fn survey(
     status: Status,
     file: String,
@@ -51,7 +52,7 @@ pub(super) fn survey(
         name: name.clone(),
         nickname: nickname.clone(),
     };
-    let (reachable, gone) = by_reach(&status);
+    let (reachable, gone) = split_by_reachability(&status);
     let ring = status.ipam.iter().flat_map(|ipam| &ipam.ring);
     let owners = ring
         .filter(|share| !share.reachable)
@@ -82,7 +83,7 @@ pub(super) fn survey(
 }
 
 /// Divides the other peers into those that are connected, directly or not, and those that have only just left the topology.
-pub(super) fn by_reach(status: &Status) -> (Vec<Peer>, Vec<Peer>) {
+pub(super) fn split_by_reachability(status: &Status) -> (Vec<Peer>, Vec<Peer>) {
     let entries = BTreeMap::from_iter(status.peers.iter().map(|peer| (&peer.name, peer)));
 
     // Traverse the topology from this host.
@@ -193,7 +194,8 @@ pub(super) fn reclaim(client: &Client, name: &str) -> Result<u64, Failure> {
             .call("DELETE", &path, None, None)
     };
     let response = remove()?;
-    // The daemon may not have recorded the peer's absence yet, and would then report it as lost.
+    // At the first request, the daemon may not have noticed yet that the peer is gone, and would
+    // later report it as lost. So the request is repeated after a delay.
     std::thread::sleep(ABSENCE_DELAY);
     remove()?;
 
