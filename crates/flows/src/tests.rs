@@ -259,6 +259,15 @@ fn since_selects_rows_and_their_hours_also_after_a_handover() {
     );
 }
 
+/// The next or the previous release reads this record at a handover, so its field names must not change.
+#[test]
+fn the_saved_rows_and_names_keep_the_format_of_record_1() {
+    let recorded = include_str!("../testdata/record-1.json");
+    let saved: (Ledger, Directory) = serde_json::from_str(recorded).expect("it opens");
+
+    assert_eq!(api::json::compact(&saved), recorded.trim_end());
+}
+
 fn end(kind: Kind, name: &str, dns_name: &str, address: &str) -> End {
     End {
         kind,
