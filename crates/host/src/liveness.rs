@@ -26,57 +26,61 @@ pub enum LivenessEvent {
 #[derive(Debug, Default)]
 pub struct Liveness {
     /// The owners that have an interface.
-    plugged: BTreeSet<EndpointId>,
-    /// Containers that their runtime reports as exited, but whose namespace still exists.
-    ending: BTreeMap<EndpointId, LivenessEvent>,
-    /// Namespaces that were reported as ended, until they are seen again.
-    ended: BTreeSet<EndpointId>,
+    with_interface: BTreeSet<EndpointId>,
+    /// Containers that their runtime reports as exited, but whose namespace still exists, each with the event to
+    /// announce once its interface is gone.
+    pending_exits: BTreeMap<EndpointId, LivenessEvent>,
+    /// Namespaces that were announced as `Died` because their interface disappeared, until it is seen again.
+    vanished_namespaces: BTreeSet<EndpointId>,
     /// The runtimes that have stopped answering.
     away: BTreeSet<String>,
     events: VecDeque<(EndpointId, LivenessEvent)>,
 }
 
-/// The maximum number of ended namespaces to remember. An evicted one gets no `Started` event if it reappears.
-const ENDED_MAX: usize = 1024;
+/// The maximum number of vanished namespaces to remember. An evicted one gets no `Started` event if it reappears.
+const VANISHED_MAX: usize = 1024;
 
 impl Liveness {
     /// Records that an endpoint was just attached, possibly after the last scan.
     pub fn handle_attached(&mut self, id: &EndpointId) {
-        self.plugged.insert(id.clone());
+        self.with_interface.insert(id.clone());
     }
 
-    /// Handles a scan of the host; `plugged` lists the owners that have an interface.
-    pub fn handle_scan(&mut self, plugged: BTreeSet<EndpointId>) {
-        let before = std::mem::replace(&mut self.plugged, plugged);
-        let unplugged = &before - &self.plugged;
-        for id in &unplugged {
+    /// Handles a scan of the host; `with_interface` lists the owners that have an interface.
+    pub fn handle_scan(&mut self, with_interface: BTreeSet<EndpointId>) {
+        let before = std::mem::replace(&mut self.with_interface, with_interface);
+        let lost_interface = &before - &self.with_interface;
+        for id in &lost_interface {
             if id.ends_with_its_interface() {
-                if self.ended.len() >= ENDED_MAX {
-                    self.ended.pop_first();
+                if self.vanished_namespaces.len() >= VANISHED_MAX {
+                    self.vanished_namespaces.pop_first();
                 }
-                self.ended.insert(id.clone());
+                self.vanished_namespaces.insert(id.clone());
                 self.events.push_back((id.clone(), LivenessEvent::Died));
-            } else if let Some(event) = self.ending.remove(id) {
+            } else if let Some(event) = self.pending_exits.remove(id) {
                 self.push_event(id, event);
             }
         }
 
-        for id in &self.plugged {
-            if self.ended.remove(id) {
+        // A namespace whose interface has reappeared counts as started again.
+        for id in &self.with_interface {
+            if self.vanished_namespaces.remove(id) {
                 self.events.push_back((id.clone(), LivenessEvent::Started));
             }
         }
     }
 
-    /// Returns whether a container has exited, and only its interface keeps it from having ended.
+    /// Returns whether the runtime has reported that a container exited, but its interface still exists. The exit is
+    /// announced only once the interface is gone, because the address is in use until then.
     pub fn is_ending(&self, id: &EndpointId) -> bool {
-        self.ending.contains_key(id)
+        self.pending_exits.contains_key(id)
     }
 
-    /// Handles the news that the interface of an exited container is gone, ahead of the next scan.
+    /// Announces the postponed exit of a container, because the caller has found that its interface is gone. This
+    /// saves waiting for the next scan.
     pub fn handle_vacated(&mut self, id: &EndpointId) {
-        if let Some(event) = self.ending.remove(id) {
-            self.plugged.remove(id);
+        if let Some(event) = self.pending_exits.remove(id) {
+            self.with_interface.remove(id);
             self.push_event(id, event);
         }
     }
@@ -107,9 +111,9 @@ impl Liveness {
             return;
         }
         if event == LivenessEvent::Started {
-            self.ending.remove(id);
-        } else if self.plugged.contains(id) {
-            self.ending.insert(id.clone(), event);
+            self.pending_exits.remove(id);
+        } else if self.with_interface.contains(id) {
+            self.pending_exits.insert(id.clone(), event);
             return;
         }
         self.push_event(id, event);
@@ -142,7 +146,7 @@ impl Liveness {
         let lives = |id: &EndpointId| {
             let reported = reporter_of(id).and_then(|runtime| running.get(runtime));
             let may_run = reported.is_none_or(|running| running.contains(id));
-            self.plugged.contains(id) || (!id.ends_with_its_interface() && may_run)
+            self.with_interface.contains(id) || (!id.ends_with_its_interface() && may_run)
         };
         owners.into_iter().filter(lives).collect()
     }

@@ -19,7 +19,7 @@ pub enum Size {
 /// Why a peer waits for the ring.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Wait {
-    /// Another Node may have it.
+    /// A ring may exist already, on the Node with this name. Creating another would hand out addresses twice.
     #[error(
         "the cluster has an address ring, and this node has not reached {0} or any other node that has it (if all of them are gone, delete their Nodes)"
     )]
@@ -43,16 +43,21 @@ pub fn may_seed(
     (reached, size): (usize, Size),
 ) -> Result<Vec<String>, Wait> {
     let mut rings = registry.rings();
-    // The ConfigMap may have been deleted, or be too full for a Node.
+    // The registry can lack a Node: its ConfigMap may have been deleted, or have had no room for that Node's entry. So
+    // a Node that is not listed counts as having the ring if its status condition shows that it had one.
     for (name, _) in nodes.iter().filter(|(_, node)| node.has_had_ring()) {
         rings.entry(name).or_insert(true);
     }
 
     let rings = rings.into_iter();
-    let holders = rings.filter(|(node, has_ring)| *has_ring && *node != own);
-    let holders = Vec::from_iter(holders.map(|(node, _)| node.to_owned()));
-    if let Some(holder) = holders.iter().find(|name| nodes.contains_key(*name)) {
-        return Err(Wait::Exists(holder.clone()));
+    let nodes_with_ring = rings.filter(|(node, has_ring)| *has_ring && *node != own);
+    let nodes_with_ring = Vec::from_iter(nodes_with_ring.map(|(node, _)| node.to_owned()));
+    if let Some(node) = nodes_with_ring
+        .iter()
+        .find(|name| nodes.contains_key(*name))
+    {
+        // That Node is still in the cluster, so wait for its ring instead of creating a second one.
+        return Err(Wait::Exists(node.clone()));
     }
 
     let size = match size {
@@ -66,7 +71,7 @@ pub fn may_seed(
         let reached = reached.max(1);
         return Err(Wait::Minority { reached, size });
     }
-    Ok(holders)
+    Ok(nodes_with_ring)
 }
 
 #[cfg(test)]

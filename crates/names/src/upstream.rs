@@ -135,13 +135,14 @@ struct PendingQuery<R> {
     origin: IpAddr,
     waiting: Vec<Waiting<R>>,
     /// The servers that were queried, in order. One that did not respond may appear twice.
-    asked: Vec<SocketAddr>,
+    queried_servers: Vec<SocketAddr>,
     /// The number of upstream queries whose response may still arrive.
-    open: usize,
+    in_flight: usize,
     /// A truncated response, kept while the query is repeated over TCP.
-    part: Option<Vec<u8>>,
+    truncated_response: Option<Vec<u8>>,
     /// The first refusal.
     refusal: Option<Vec<u8>>,
+    /// When the first client's query arrived. The timeout counts from then.
     asked_at: Instant,
     /// When the next server is queried too, if no response has arrived.
     hedge_at: Instant,
@@ -169,7 +170,7 @@ pub struct DnsForwarder<R> {
     /// The indexes of the unused slots in `questions`.
     free: Vec<usize>,
     /// The pending UDP queries by their bytes, for coalescing.
-    same: HashMap<Arc<[u8]>, QuerySlot>,
+    pending_by_message: HashMap<Arc<[u8]>, QuerySlot>,
     /// The number of waiting queries per client address. `waiting_count` is their sum.
     held: BTreeMap<IpAddr, usize>,
     waiting_count: usize,
@@ -190,7 +191,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             next_exchange: 0,
             questions: Vec::new(),
             free: Vec::new(),
-            same: HashMap::new(),
+            pending_by_message: HashMap::new(),
             held: BTreeMap::new(),
             waiting_count: 0,
             sweep_at: None,
@@ -244,10 +245,17 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             bytes[..2].fill(0);
         }
         let is_shared = waiting.client.transport == Transport::Datagram;
-        let same = self.same.get(&message).filter(|_| is_shared).copied();
-        if let Some(question) = same.and_then(|slot| self.questions[slot.index].1.as_ref()) {
+        let identical = self
+            .pending_by_message
+            .get(&message)
+            .filter(|_| is_shared)
+            .copied();
+        if let Some(question) = identical.and_then(|slot| self.questions[slot.index].1.as_ref()) {
             // The pending query waits for the very resolver that is asking now.
-            if self.servers.loops_back_from(&question.asked, origin) {
+            if self
+                .servers
+                .loops_back_from(&question.queried_servers, origin)
+            {
                 return self.refuse(waiting, &message, LOOP_REASON);
             }
             // A client that retransmits gets only one response.
@@ -263,7 +271,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             let reason = "too many questions wait for other resolvers";
             return self.fail(waiting, &message, reason);
         }
-        if let Some(question) = same.and_then(|slot| self.question(slot)) {
+        if let Some(question) = identical.and_then(|slot| self.question(slot)) {
             question.waiting.push(waiting);
             return;
         }
@@ -273,23 +281,28 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             transport: waiting.client.transport,
             origin,
             waiting: vec![waiting],
-            asked: Vec::new(),
-            open: 0,
-            part: None,
+            queried_servers: Vec::new(),
+            in_flight: 0,
+            truncated_response: None,
             refusal: None,
             asked_at: now,
             hedge_at: now + self.hedge_after(),
         });
         if is_shared {
-            self.same.insert(message, slot);
+            self.pending_by_message.insert(message, slot);
         }
         self.sweep_at.get_or_insert(now + SWEEP_EVERY);
 
         self.query_next_server(slot, now);
-        let asked = self.questions[slot.index].1.as_ref();
-        let asked = asked.map_or(&[][..], |question| &question.asked);
-        if let Some(silent) = self.servers.take_trial(asked, origin, now) {
-            self.ask(slot, silent, now);
+        self.retry_unresponsive_server(slot, origin, now);
+    }
+
+    /// Sends an unresponsive server a copy of a query now and then, to find out whether it has recovered.
+    fn retry_unresponsive_server(&mut self, slot: QuerySlot, origin: IpAddr, now: Instant) {
+        let pending = self.questions[slot.index].1.as_ref();
+        let queried = pending.map_or(&[][..], |question| &question.queried_servers);
+        if let Some(unresponsive) = self.servers.take_server_to_retry(queried, origin, now) {
+            self.ask(slot, unresponsive, now);
         }
     }
 
@@ -390,15 +403,15 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             if now >= question.asked_at + timeout {
                 self.give_up(slot);
             } else if now >= question.hedge_at
-                && let Some(part) = question.part.take()
+                && let Some(truncated) = question.truncated_response.take()
             {
                 // TCP to that server may be blocked. A client that wants the rest can retry over TCP.
-                self.reply(slot, &part);
+                self.reply(slot, &truncated);
             } else if now >= question.hedge_at {
                 // Counted from the query, the further servers are asked after 1 s and after 3 s.
                 question.hedge_at = now + 2 * hedge_after;
-                let silent = question.asked.last().copied();
-                if let Some(server) = silent {
+                let last_queried = question.queried_servers.last().copied();
+                if let Some(server) = last_queried {
                     self.doubt(server, now);
                 }
                 self.query_next_server(slot, now);
@@ -473,7 +486,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let question = self.questions[slot.index].1.take()?;
         self.free.push(slot.index);
         if question.transport == Transport::Datagram {
-            self.same.remove(&question.message);
+            self.pending_by_message.remove(&question.message);
         }
         for waiting in &question.waiting {
             self.release_waiting_slot(waiting.client.address);
@@ -506,7 +519,9 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
     /// Asks the next server, or the first again when all were asked.
     fn query_next_server(&mut self, slot: QuerySlot, now: Instant) {
         if let Some(question) = &self.questions[slot.index].1
-            && let Some(server) = self.servers.choose(&question.asked, question.origin)
+            && let Some(server) = self
+                .servers
+                .choose(&question.queried_servers, question.origin)
         {
             self.ask(slot, server, now);
         }
@@ -516,8 +531,8 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let Some(question) = self.question(slot) else {
             return;
         };
-        question.asked.push(server);
-        question.open += 1;
+        question.queried_servers.push(server);
+        question.in_flight += 1;
         let transport = question.transport;
         let message = question.message.to_vec();
         match transport {
@@ -559,7 +574,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let Some(question) = self.question(slot) else {
             return;
         };
-        question.open = question.open.saturating_sub(1);
+        question.in_flight = question.in_flight.saturating_sub(1);
 
         let is_stream = question.transport == Transport::Stream;
         let can_take_more = question
@@ -568,8 +583,8 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
             .any(|waiting| waiting.client.limit > USUAL_BYTES_MAX);
         match message::classify(answer) {
             ResponseKind::Truncated if can_take_more && !is_stream && !is_full => {
-                question.part = Some(answer.to_vec());
-                question.open += 1;
+                question.truncated_response = Some(answer.to_vec());
+                question.in_flight += 1;
                 let message = question.message.to_vec();
                 self.exchange(slot, server, message);
             }
@@ -583,7 +598,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
 
     fn close_attempt(&mut self, slot: QuerySlot) {
         if let Some(question) = self.question(slot) {
-            question.open = question.open.saturating_sub(1);
+            question.in_flight = question.in_flight.saturating_sub(1);
         }
     }
 
@@ -592,12 +607,12 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         let Some(question) = self.question(slot) else {
             return;
         };
-        let open = question.open;
-        let asked = question.asked.clone();
+        let in_flight = question.in_flight;
+        let queried = question.queried_servers.clone();
         let origin = question.origin;
-        match self.servers.choose(&asked, origin) {
-            Some(server) if !asked.contains(&server) => self.ask(slot, server, now),
-            Some(_) | None if open == 0 => self.give_up(slot),
+        match self.servers.choose(&queried, origin) {
+            Some(server) if !queried.contains(&server) => self.ask(slot, server, now),
+            Some(_) | None if in_flight == 0 => self.give_up(slot),
             Some(_) | None => {}
         }
     }
@@ -609,7 +624,7 @@ impl<R: Clone + PartialEq> DnsForwarder<R> {
         };
 
         let refusal = question.refusal.take().filter(|_| !is_loop);
-        if let Some(answer) = question.part.take().or(refusal) {
+        if let Some(answer) = question.truncated_response.take().or(refusal) {
             return self.reply(slot, &answer);
         }
 

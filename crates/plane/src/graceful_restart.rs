@@ -16,7 +16,7 @@ pub const DEFAULT_RESTART_GRACE: Duration = Duration::from_secs(10);
 /// How long the topology may take to converge. A route through a relay is trusted once it is this old.
 const CONVERGENCE: Duration = Duration::from_secs(2);
 /// How long the stale route to a reconnected neighbour stays in use, while its new connection tests the path.
-const TRIAL: Duration = Duration::from_secs(1);
+const RECONNECT_HOLD_DOWN: Duration = Duration::from_secs(1);
 
 /// The latest contents of the BPF maps that the control plane asked for, and the withdrawn (stale) routes, neighbours
 /// and short ids that stay in the maps for a grace period.
@@ -47,14 +47,15 @@ pub(crate) struct GracefulRestart {
 #[derive(Debug)]
 struct StaleRoute {
     /// The route's entry for the BPF map.
-    way: KernelNextHop,
+    map_entry: KernelNextHop,
+    /// The address and name of the neighbour to which the route sends frames.
     next_hop: (IpAddr, PeerName),
     /// The neighbour from which the destination's own frames came.
     parent: Option<PeerName>,
     until: Instant,
     /// Whether the route leads directly to a neighbour whose connection has ended. Only such a route delays the use of
     /// a current one (hold-down).
-    is_to_gone: bool,
+    is_direct_to_lost_peer: bool,
     hold_down: Option<HoldDown>,
 }
 
@@ -62,7 +63,7 @@ struct StaleRoute {
 #[derive(Debug, Clone, Copy)]
 struct HoldDown {
     /// Whether the neighbour had reconnected when the hold-down began.
-    is_back: bool,
+    has_reconnected: bool,
     /// When the hold-down ends; `None` once it is over.
     until: Option<Instant>,
 }
@@ -119,8 +120,8 @@ impl GracefulRestart {
     /// Records as stale the VXLAN routes of `before` that the current tables no longer have.
     fn keep_withdrawn_routes(&mut self, before: &ForwardingTables, now: Instant) {
         self.changed.retain(|_, since| now < *since + CONVERGENCE);
-        for (destination, way) in &before.next_hops {
-            let next_hop = way.vxlan_address();
+        for (destination, map_entry) in &before.next_hops {
+            let next_hop = map_entry.vxlan_address();
             let next_hop =
                 next_hop.filter(|ip| next_hop_of(&self.current, destination) != Some(*ip));
             let Some((ip, peer)) = next_hop.and_then(|ip| Some((ip, *before.neighbours.get(&ip)?)))
@@ -130,11 +131,11 @@ impl GracefulRestart {
             let is_direct = peer == *destination;
             let is_gone = self.gone.contains_key(&ip);
             let route = StaleRoute {
-                way: *way,
+                map_entry: *map_entry,
                 next_hop: (ip, peer),
                 parent: before.parents.get(destination).copied(),
                 until: self.end_of_grace(now),
-                is_to_gone: is_direct && is_gone,
+                is_direct_to_lost_peer: is_direct && is_gone,
                 hold_down: None,
             };
             if is_direct || !self.changed.contains_key(destination) {
@@ -143,8 +144,8 @@ impl GracefulRestart {
                 self.routes.entry(*destination).or_insert(route);
             }
         }
-        for (destination, way) in &self.current.next_hops {
-            if way.vxlan_address() != next_hop_of(before, destination) {
+        for (destination, map_entry) in &self.current.next_hops {
+            if map_entry.vxlan_address() != next_hop_of(before, destination) {
                 self.changed.insert(*destination, now);
             }
         }
@@ -167,15 +168,15 @@ impl GracefulRestart {
 
         let mut copies = Vec::new();
         for (destination, route) in &mut self.routes {
-            let is_back = self.current.neighbours.contains_key(&route.next_hop.0);
+            let has_reconnected = self.current.neighbours.contains_key(&route.next_hop.0);
             let current = self.current.next_hops.get(destination);
-            let current = current.filter(|way| !way.is_unreachable());
+            let current = current.filter(|map_entry| !map_entry.is_unreachable());
             // If the neighbour has reconnected from another address, the stale route must not delay the new one.
             let hop = current.and_then(KernelNextHop::vxlan_address);
-            route.is_to_gone &=
+            route.is_direct_to_lost_peer &=
                 hop.and_then(|ip| self.current.neighbours.get(&ip)) != Some(destination);
-            if route.is_preferred_to(current, is_back, now) {
-                tables.next_hops.insert(*destination, route.way);
+            if route.is_preferred_to(current, has_reconnected, now) {
+                tables.next_hops.insert(*destination, route.map_entry);
             }
             // Keep the stale reverse-path parent only if there is no current route. The data-plane threads check
             // against the current parent, and the eBPF programs must not accept a different one.
@@ -184,8 +185,8 @@ impl GracefulRestart {
                     .parents
                     .extend(route.parent.map(|parent| (*destination, parent)));
             }
-            if route.is_to_gone && !is_back && current.is_none() {
-                copies.push(route.way);
+            if route.is_direct_to_lost_peer && !has_reconnected && current.is_none() {
+                copies.push(route.map_entry);
             }
         }
 
@@ -265,24 +266,36 @@ impl GracefulRestart {
 
 impl StaleRoute {
     /// Starts or ends the hold-down of the current route, and returns whether the stale one is used instead.
+    ///
+    /// `has_reconnected` says whether the stale route's neighbour is connected again. The hold-down starts anew when
+    /// that changes.
     fn is_preferred_to(
         &mut self,
         current: Option<&KernelNextHop>,
-        is_back: bool,
+        has_reconnected: bool,
         now: Instant,
     ) -> bool {
         let before = self.hold_down.take();
         let Some(current) = current else {
             return true;
         };
-        if !self.is_to_gone || current.short_id() != self.way.short_id() {
+        if !self.is_direct_to_lost_peer || current.short_id() != self.map_entry.short_id() {
             return false;
         }
-        let until = match before.filter(|before| before.is_back == is_back) {
+        let until = match before.filter(|before| before.has_reconnected == has_reconnected) {
             Some(before) => before.until.filter(|until| *until > now),
-            None => Some(now + if is_back { TRIAL } else { CONVERGENCE }),
+            None => Some(
+                now + if has_reconnected {
+                    RECONNECT_HOLD_DOWN
+                } else {
+                    CONVERGENCE
+                },
+            ),
         };
-        self.hold_down = Some(HoldDown { is_back, until });
+        self.hold_down = Some(HoldDown {
+            has_reconnected,
+            until,
+        });
         until.is_some()
     }
 }
@@ -434,12 +447,12 @@ mod tests {
         let (now, moved) = (base(), IpAddr::from([192, 0, 2, 9]));
         let mut graceful_restart = GracefulRestart::from_tables(&both(10));
         graceful_restart.update(alone(10), NOBODY, now);
-        let (mut tables, way) = (alone(10), KernelNextHop::via_vxlan(20, moved, None, true));
+        let (mut tables, map_entry) = (alone(10), KernelNextHop::via_vxlan(20, moved, None, true));
         tables.neighbours.insert(moved, OTHER);
-        tables.next_hops.insert(OTHER, way);
+        tables.next_hops.insert(OTHER, map_entry);
         assert_eq!(
             graceful_restart.update(tables, NOBODY, now).next_hops[&OTHER],
-            way
+            map_entry
         );
     }
 
@@ -471,7 +484,7 @@ mod tests {
                 .next_hops,
             both(10).next_hops
         );
-        assert_eq!(graceful_restart.refresh(now + TRIAL), untried);
+        assert_eq!(graceful_restart.refresh(now + RECONNECT_HOLD_DOWN), untried);
     }
 
     #[test]

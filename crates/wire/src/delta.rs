@@ -125,7 +125,7 @@ impl TopologyMessage {
                     .begin(&mut out, [HAVE, SCOPED_HAVE]);
                 out.push(u8::from(complete.is_some()));
                 for entry in entries {
-                    put_known(&mut out, entry.name, entry.uid, entry.version);
+                    put_entry_header(&mut out, entry.name, entry.uid, entry.version);
                 }
             }
             Self::Narrowing(step) => {
@@ -155,7 +155,7 @@ impl TopologyMessage {
                 let complete = (reader.byte()? != 0).then_some(scope);
                 let mut entries = Vec::new();
                 while !reader.is_empty() {
-                    let (name, uid, version) = take_known(&mut reader)?;
+                    let (name, uid, version) = take_entry_header(&mut reader)?;
                     entries.push(KnownEntry { name, uid, version });
                 }
                 Self::Have { complete, entries }
@@ -176,7 +176,7 @@ impl TopologyMessage {
 impl EntryNews {
     /// Appends it to a message of entries.
     pub fn encode(&self, out: &mut Vec<u8>) {
-        put_known(out, self.name, self.uid, self.version);
+        put_entry_header(out, self.name, self.uid, self.version);
         let is_change = matches!(self.content, EntryContent::Change { .. });
         out.push(
             flag(self.short_id.is_some(), HAS_SHORT_ID)
@@ -211,7 +211,7 @@ impl EntryNews {
     }
 
     fn decode(reader: &mut Reader<'_>) -> Result<Self, CompactError> {
-        let (name, uid, version) = take_known(reader)?;
+        let (name, uid, version) = take_entry_header(reader)?;
         let flags = reader.byte()?;
         let short_id = match flags & HAS_SHORT_ID {
             0 => None,
@@ -243,7 +243,8 @@ impl EntryNews {
     }
 }
 
-fn put_known(out: &mut Vec<u8>, name: PeerName, uid: u64, version: u64) {
+/// Appends the peer name, incarnation (`uid`) and version that identify one version of a peer's topology entry.
+fn put_entry_header(out: &mut Vec<u8>, name: PeerName, uid: u64, version: u64) {
     out.extend(name.to_bytes());
     out.extend(uid.to_be_bytes());
     put_varint(out, version);
@@ -279,7 +280,8 @@ fn put_connections(out: &mut Vec<u8>, connections: &[ConnectionSummary]) {
     }
 }
 
-fn take_known(reader: &mut Reader<'_>) -> Result<(PeerName, u64, u64), CompactError> {
+/// Reads the header of a topology entry, and returns the peer's name, its incarnation (`uid`) and the entry's version.
+fn take_entry_header(reader: &mut Reader<'_>) -> Result<(PeerName, u64, u64), CompactError> {
     let name = reader.name()?;
     Ok((name, u64::from_be_bytes(reader.array()?), reader.varint()?))
 }
@@ -431,7 +433,7 @@ mod tests {
             Err(CompactError::TooLong)
         );
         let mut huge = vec![ENTRIES];
-        put_known(&mut huge, PeerName::from_u64(1), 1, 1);
+        put_entry_header(&mut huge, PeerName::from_u64(1), 1, 1);
         huge.extend([0, 0]);
         put_varint(&mut huge, u64::MAX);
         assert_eq!(TopologyMessage::decode(&huge), Err(CompactError::TooShort));

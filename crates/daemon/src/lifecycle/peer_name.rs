@@ -29,8 +29,9 @@ pub(crate) const PEER_NAME: &str = "peer_name";
 const MACHINE: &str = "machine";
 /// Name of the record with the fingerprint of the Kubernetes Node on which the peer name was used.
 const NODE: &str = "kubernetes_node";
-/// The file in the state directory with the salt of the peer name. It outlasts a reset, because the other machine
-/// still has the same identity.
+/// The file in the state directory with the salt of the peer name. Two machines with the same identity, such as
+/// cloned VMs, derive the same peer name, so [`renew`] gives one of them a random salt. The file outlasts a reset,
+/// because the two identities are still equal afterwards, and the names would collide again.
 pub(crate) const SALT_FILE: &str = "weft.name-salt";
 /// The timeout for asking a running daemon for its name.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);

@@ -1,6 +1,7 @@
 //! Tells every peer how far a passphrase rotation has got (docs/protocol/extensions.md).
 //!
-//! Each peer gives its passphrases random labels. Neighbours [compare](comparison) their passphrases, and for equal
+//! Each peer gives each of its passphrases a label: a random number that stands for the passphrase in messages.
+//! Neighbours [compare](comparison) their passphrases, and for equal
 //! ones both take the lower label. Each peer's labels are flooded in a [`Report`]. While no peer has a secondary
 //! passphrase, nothing is sent.
 
@@ -75,7 +76,7 @@ impl RotationState {
         self.draining.values().copied().chain(self.due).min()
     }
 
-    /// Returns whether our report says that the secondary passphrase is the old one.
+    /// Returns whether our report says that the passphrases have changed places: the secondary is the former primary.
     pub(super) fn is_swapped(&self) -> bool {
         self.own.is_some_and(|report| report.is_swapped)
     }
@@ -260,17 +261,22 @@ impl Rotation<'_> {
         }
     }
 
-    /// Takes over the labels of neighbours that have the same passphrases, and publishes the report if it has changed.
+    /// Updates our own report, and publishes it if it has changed.
+    ///
+    /// The report names each passphrase by a label: a random number that reveals nothing about it. If a neighbour has
+    /// the same passphrase, both take the lower label, so that equal passphrases end up with equal labels.
     fn update_own(&mut self, now: Instant) {
         let mut own = self.state.own.unwrap_or_else(|| {
-            let mut draw = || draw(self.keys).1;
+            // `draw` returns a secret key and a public random number. Only the number is needed here.
+            let mut random_number = || draw(self.keys).1;
             Report {
                 name: self.config.name,
                 uid: self.peers.own().uid,
                 version: 0,
-                epoch: draw(),
-                primary: draw(),
-                secondary: self.config.secondary.as_ref().map(|_| draw()),
+                epoch: random_number(),
+                primary: random_number(),
+                secondary: self.config.secondary.as_ref().map(|_| random_number()),
+                // Whether the two passphrases have changed places, so that the secondary is the former primary.
                 is_swapped: self
                     .config
                     .secondary

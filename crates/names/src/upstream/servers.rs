@@ -187,8 +187,9 @@ impl Servers {
         Some(server.address)
     }
 
-    /// Returns an unresponsive server that is due for a trial query, unless it is in `asked`.
-    pub(super) fn take_trial(
+    /// Returns an unresponsive server that is due for a trial query, which shows whether it has recovered, and
+    /// schedules its next trial. Skips the servers in `asked`, which already got this query.
+    pub(super) fn take_server_to_retry(
         &mut self,
         asked: &[SocketAddr],
         client: IpAddr,

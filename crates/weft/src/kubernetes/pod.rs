@@ -63,6 +63,8 @@ pub(super) fn run(program: CalledAs, kube: &KubeArgs) -> Outcome {
 fn update_options() -> UpdateOptions {
     let text = |word: OsString| word.to_string_lossy().into_owned();
     let arguments = std::env::args_os().skip(1).map(text).collect();
+    // Weft sets these two variables when it restarts itself: to stand by after handing the node to a newer pod, or to
+    // remove Weft from the node. They are not settings of the pod.
     let variables = std::env::vars_os()
         .filter(|(name, _)| name != STANDBY_VARIABLE && name != REMOVAL_VARIABLE);
     let launch = Launch::new(
@@ -70,12 +72,14 @@ fn update_options() -> UpdateOptions {
         variables.map(|(name, value)| (text(name), text(value))),
     );
 
-    let held_back = read(HELD_BACK);
-    let is_first_attempt = held_back.is_none() && read(STANDBY_VARIABLE).is_none();
+    // `HELD_BACK` is set if the pod's new settings failed and this process runs with earlier ones. Its value says why.
+    let fallback_reason = read(HELD_BACK);
+    let is_first_attempt = fallback_reason.is_none() && read(STANDBY_VARIABLE).is_none();
     UpdateOptions {
         may_fall_back: is_first_attempt && needs_fallback(&state_dir(), &run_dir(), &launch),
         launch,
-        held_back,
+        held_back: fallback_reason,
+        // Set later, if turning on encryption must wait until the other nodes' pods have been replaced too.
         awaits_encryption: false,
     }
 }

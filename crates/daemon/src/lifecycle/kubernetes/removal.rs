@@ -28,7 +28,7 @@ const ANNOTATION_TIMEOUT: Duration = Duration::from_secs(1);
 const STANDBY_DELAY: Duration = Duration::from_secs(10);
 /// The interval between checks of the annotation and of the remaining pods.
 const POLL_PERIOD: Duration = Duration::from_secs(2);
-/// For how many of those intervals another pod may have files on the node without running a daemon.
+/// For how many of those intervals another pod may have CNI files on the node without running a daemon.
 const ABANDONED_POLLS: usize = 2;
 
 /// Where runtimes keep the network namespace of each pod until they have stopped it.
@@ -139,7 +139,7 @@ impl<F: CniFiles> Removal<F> {
                 PodState::Removed.write()?;
             }
             sleep(POLL_PERIOD).await;
-            if self.is_final && self.is_abandoned().await? {
+            if self.is_final && self.has_abandoned_cni_files().await? {
                 tracing::info!("another pod has installed Weft again, and has ended");
                 return Err(restart(None));
             }
@@ -177,8 +177,10 @@ impl<F: CniFiles> Removal<F> {
         }
     }
 
-    /// Returns whether Weft's files are back, and no daemon uses them. An older pod does that if its container restarts.
-    async fn is_abandoned(&self) -> anyhow::Result<bool> {
+    /// Returns whether Weft's CNI plugin has been installed again since the removal, while no daemon holds the lock of
+    /// the state directory. This happens if the container of an older Weft pod on this node restarts: it installs the
+    /// CNI files, and leaves them behind when it ends. The removal must then be repeated.
+    async fn has_abandoned_cni_files(&self) -> anyhow::Result<bool> {
         for _ in 0..ABANDONED_POLLS {
             if !self.cni.is_installed() || try_lock(&self.state_dir).await?.is_none() {
                 return Ok(false);

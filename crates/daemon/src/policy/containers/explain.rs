@@ -337,7 +337,12 @@ impl ContainerRules {
         reply
     }
 
-    /// Returns whether an end is in a subnet of the bridge into which this host does not route a container.
+    /// Returns whether the container `member` cannot reach `other` because `other` is in a different subnet of the
+    /// bridge.
+    ///
+    /// This applies to a container that has this host as its default gateway only because it has policy rules
+    /// (`has_gateway_for_rules`). That gateway must not open new paths, so the host does not route the container into
+    /// the bridge's other subnets, whatever the rules allow.
     fn is_other_subnet(&self, member: &Member, other: Other) -> bool {
         let Other::OnBridge(address) = other else {
             return false;

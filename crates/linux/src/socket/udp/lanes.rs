@@ -1,6 +1,10 @@
 //! The sockets of a port's bulk lanes: the receive queues that keep high-rate flows from delaying sparse ones
 //! (docs/internals/queueing.md).
 //!
+//! Each lane is one bulk socket, kept in the group's field `lanes`. The field `df` ("don't fragment") has one socket
+//! for each receiving thread, which gets the sparse flows. The `unwatched` sender is a socket that no thread polls, so
+//! that sending on it wakes nobody.
+//!
 //! The distributor returns a socket's index in the kernel's array of the group. A new socket is appended there, and a
 //! closed one is replaced by the last. Every process therefore keeps this order, in which the lanes never move:
 //!
@@ -49,13 +53,17 @@ impl UdpSocketGroup {
             prepare_receiver(&socket, self.local.is_ipv4())?;
             Ok(socket)
         };
+        // `df` has one socket for each receiving thread, so its length is the number of threads.
         (0..self.df.len() * scheme.sockets_per_thread(self.df.len()))
             .map(open)
             .collect()
     }
 
-    /// Adds the bulk sockets to the end of a handover message, where a release without lanes does not look.
+    /// Adds the lanes, that is the bulk sockets, to a handover message. They go at its end, which a Weft release
+    /// without lanes does not read.
     pub fn save_lanes<'d>(&'d self, message: &mut FdMessage<'d>) {
+        // The sender that no thread polls (`unwatched`) precedes the bulk sockets in the kernel's array. It is handed
+        // over with them, because closing it would move a bulk socket into its place.
         let unwatched = self.unwatched.as_ref().filter(|_| !self.lanes.is_empty());
         message.record.put(&self.lanes.len());
         for socket in unwatched.into_iter().chain(&self.lanes) {
@@ -63,7 +71,8 @@ impl UdpSocketGroup {
         }
     }
 
-    /// Takes the bulk sockets from a handover message, or opens them if it has none. The previous daemon must still run.
+    /// Takes the lanes (bulk sockets) from a handover message, or opens them if it has none. The previous daemon must
+    /// still run.
     pub fn resume_lanes(
         &mut self,
         scheme: LaneScheme,
