@@ -56,8 +56,14 @@ pub(crate) fn init(client: &Client, args: &InitArgs, given: &Given) -> Outcome {
         return Ok(());
     }
     check_arguments(program, "init", &args.daemon, given)?;
-    let typed = launch::take_password(program, &options)?;
+
+    // If no passphrase is typed, the stored one is used or a new one is made, so its absence is no
+    // reason for a warning.
+    let typed = launch::read_password(&options)?;
     let was_given = typed.is_some();
+    if was_given {
+        launch::warn_about_password(program, &options, typed.as_ref());
+    }
 
     let mut set_up = SetUp::begin(client, &args.daemon)?;
     let had_peers = set_up

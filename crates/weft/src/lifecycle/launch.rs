@@ -384,11 +384,28 @@ pub(super) fn refuse_taken_address(program: CalledAs, control_address: &str) -> 
     Ok(())
 }
 
-/// Returns the passphrase, and keeps it out of core dumps and the process list.
+/// Returns the daemon's passphrase, and warns if it is weak or missing.
 pub(crate) fn take_password(
     program: CalledAs,
     options: &Options<'_>,
 ) -> Result<Option<Password>, Failure> {
+    let password = read_password(options)?;
+    warn_about_password(program, options, password.as_ref());
+    Ok(password)
+}
+
+/// Prints the warnings about a passphrase, or about its absence.
+pub(super) fn warn_about_password(
+    program: CalledAs,
+    options: &Options<'_>,
+    password: Option<&Password>,
+) {
+    let environment = |name: &_| std::env::var_os(name);
+    hints::warn(options.passphrase_warnings(program, password, &environment));
+}
+
+/// Returns the passphrase, and keeps it out of core dumps and the process list.
+pub(super) fn read_password(options: &Options<'_>) -> Result<Option<Password>, Failure> {
     let password = options.password()?;
     if password.is_some() {
         linux::system::proc::disable_core_dumps()
@@ -400,9 +417,6 @@ pub(crate) fn take_password(
     {
         eprintln!("WARNING: the passphrase is visible in the process list: {error}");
     }
-
-    let environment = |name: &_| std::env::var_os(name);
-    hints::warn(options.passphrase_warnings(program, password.as_ref(), &environment));
     Ok(password)
 }
 

@@ -250,3 +250,18 @@ fn a_host_whose_only_configured_peer_has_died_finds_the_others_after_a_restart_o
     }
     c.wait_established(1);
 }
+
+#[test]
+#[ignore = "needs root"]
+fn an_encrypted_host_with_its_own_settings_file_is_not_called_unencrypted() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    let settings = host.path("state/own.toml");
+
+    // The first run generates a passphrase, and the second finds it in the file.
+    for _ in 0..2 {
+        let answer = init(&host, &format!("--config {settings:?}"));
+        assert_eq!(json(&answer)["encryption"], true);
+        assert!(!answer.err.contains("not encrypted"), "{answer:?}");
+    }
+}
