@@ -183,7 +183,7 @@ fn clocks_that_are_a_day_apart_are_named_at_both_ends() {
         return;
     };
     let library = lab.directory().join("tomorrow.so");
-    let source = Path::new(TESTS).join("diagnostics/troubles/tomorrow.c");
+    let source = Path::new(TESTS).join("diagnostics/health_conditions/tomorrow.c");
     let mut compiler = Command::new("gcc");
     Answer::new(&run(compiler
         .args(["-shared", "-fPIC", "-o"])
