@@ -95,6 +95,30 @@ pub struct MeshView {
     pub has_duplicate_peer: bool,
 }
 
+/// How long the old names of a restarted peer are served while those of its new run arrive: longer than all peers take to
+/// learn of the restart and compare their tables.
+const LINGER: Duration = Duration::from_secs(3);
+/// Replaces [`LINGER`] if the restarted peer is a neighbour, because we compare tables with it at once.
+const LINGER_NEIGHBOUR: Duration = Duration::from_secs(1);
+/// Replaces [`LINGER`] in a sparse mesh, where comparisons are delayed.
+const LINGER_SPARSE: Duration = Duration::from_secs(10);
+
+impl MeshView {
+    /// Returns how long the names of a restarted peer take to arrive, or `None` beside a Weave Net neighbour, which can
+    /// take 30 s to send them.
+    fn linger(&self, peer: PeerName) -> Option<Duration> {
+        if self.weave_neighbours > 0 {
+            None
+        } else if self.is_sparse {
+            Some(LINGER_SPARSE)
+        } else if self.incarnation_neighbours.contains(&peer) {
+            Some(LINGER_NEIGHBOUR)
+        } else {
+            Some(LINGER)
+        }
+    }
+}
+
 /// What is pending because of restarts.
 #[derive(Debug, Default)]
 struct Restarts {
@@ -445,7 +469,12 @@ impl Registry {
                 Some(since) if incarnation != 0 => {
                     held.hidden_since = None;
                     let has_restarted = held.incarnation != 0 && held.incarnation != incarnation;
-                    self.doubts.handle_return(*name, has_restarted, now);
+                    if has_restarted {
+                        let linger = self.mesh.linger(*name);
+                        self.doubts.handle_restart(*name, linger, now);
+                    } else {
+                        self.doubts.handle_return(*name);
+                    }
 
                     // A restarted peer announces its live names again.
                     if has_restarted {

@@ -6,7 +6,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use names::{
-    AddError, AddName, ENTRIES_MAX, Hostname, MeshView, NamesConfig, NamesOutput, Registry,
+    AddError, AddName, ENTRIES_MAX, Hostname, MeshView, NamesConfig, NamesOutput, Recall, Registry,
     RemoveNames, UNREACHABLE_ENTRIES_MAX, ZoneChange,
 };
 use serde_json::Value as Json;
@@ -37,6 +37,8 @@ struct Story {
     spread: Vec<Entry>,
     /// How often Weave Net peers were given the state.
     states: usize,
+    /// What the zone answers for the last known names of each peer.
+    recall: BTreeMap<PeerName, Recall>,
 }
 
 impl Story {
@@ -65,6 +67,7 @@ impl Story {
             broadcast: Vec::new(),
             spread: Vec::new(),
             states: 0,
+            recall: BTreeMap::new(),
         };
         prepare(&mut story.registry, now);
         story.look_around();
@@ -90,6 +93,11 @@ impl Story {
         while let Some(output) = self.registry.poll_output() {
             match output {
                 NamesOutput::Changed(changes) => {
+                    for change in &changes {
+                        if let ZoneChange::Outlook(outlook) = change {
+                            self.recall.clone_from(&outlook.recall);
+                        }
+                    }
                     self.told.extend(changes.iter().filter_map(|change| {
                         let sign = if matches!(change, ZoneChange::Added(_)) {
                             '+'
@@ -712,4 +720,49 @@ fn the_old_names_of_a_restarted_neighbour_go_sooner_than_those_of_a_distant_peer
         String::from_iter(told.iter().filter_map(|line| line.split('.').next()))
     });
     assert_eq!(removed, ["", "-near", "-far"]);
+}
+
+/// Returns a registry whose neighbour 2 had a name and has just restarted.
+fn after_a_neighbours_restart(was_unreachable: bool) -> Story {
+    let mut story = Story::begin();
+    story.hear(vec![entry(2, "old.weave.local.", 0, 0)]);
+    if was_unreachable {
+        story.view.peers.remove(&peer(2));
+        story.look_around();
+    }
+
+    story.view = MeshView {
+        peers: BTreeMap::from([(peer(1), 1), (peer(2), 2)]),
+        weft_neighbours: 1,
+        incarnation_neighbours: [peer(2)].into(),
+        ..MeshView::default()
+    };
+    story.look_around();
+    story
+}
+
+/// The restarted host can give the address to another container at once.
+#[test]
+fn the_last_known_addresses_of_a_restarted_peer_end_soon_after_its_return() {
+    for was_unreachable in [false, true] {
+        let mut story = after_a_neighbours_restart(was_unreachable);
+
+        story.pass(Duration::from_millis(900));
+        assert_eq!(story.recall[&peer(2)], Recall::Addresses);
+        story.pass(Duration::from_millis(200));
+        assert_eq!(story.recall[&peer(2)], Recall::Failure);
+    }
+}
+
+#[test]
+fn the_last_known_addresses_last_while_a_restarted_peer_registers_names_but_at_most_10_s() {
+    let mut story = after_a_neighbours_restart(true);
+    for number in 0..11 {
+        story.pass(Duration::from_millis(900));
+        assert_eq!(story.recall[&peer(2)], Recall::Addresses);
+        story.hear(vec![entry(2, &format!("new{number}.weave.local."), 0, 0)]);
+    }
+
+    story.pass(Duration::from_millis(200));
+    assert_ne!(story.recall.get(&peer(2)), Some(&Recall::Addresses));
 }

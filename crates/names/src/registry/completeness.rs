@@ -28,7 +28,20 @@ const LEARNING_PAUSE: Duration = Duration::from_millis(1500);
 struct Memory {
     /// `None` once the addresses are too old to be answered.
     addresses_until: Option<Instant>,
+    /// The latest time to which `addresses_until` can move.
+    addresses_deadline: Instant,
+    /// Once the peer has returned from a restart: how long its old addresses outlast the last new name from it.
+    linger: Option<Duration>,
     forget_at: Instant,
+}
+
+impl Memory {
+    /// Restarts the time for which the old addresses of a restarted peer are returned, unless it is over.
+    fn restart_linger(&mut self, now: Instant) {
+        if let (Some(until), Some(linger)) = (&mut self.addresses_until, self.linger) {
+            *until = self.addresses_deadline.min(now + linger);
+        }
+    }
 }
 
 /// How far a daemon that has just started is in receiving the names of other peers.
@@ -84,7 +97,10 @@ impl Doubts {
     }
 
     /// Records that a name of another peer has arrived.
-    pub(super) fn handle_new_name(&mut self, now: Instant) {
+    pub(super) fn handle_new_name(&mut self, origin: PeerName, now: Instant) {
+        if let Some(memory) = self.memories.get_mut(&origin) {
+            memory.restart_linger(now);
+        }
         if let Learning::Receiving(until) = &mut self.learning {
             *until = now + LEARNING_PAUSE;
         }
@@ -103,17 +119,31 @@ impl Doubts {
         changes.extend(table.address_records().map(ZoneChange::Remembered));
         let memory = Memory {
             addresses_until: Some(now + ADDRESSES_TIME),
+            addresses_deadline: now + ADDRESSES_TIME,
+            linger: None,
             forget_at: now + MEMORY_MAX,
         };
         self.memories.insert(origin, memory);
     }
 
-    /// Records that a peer can be reached. One that has restarted still has to register its names.
-    pub(super) fn handle_return(&mut self, origin: PeerName, has_restarted: bool, now: Instant) {
-        if !has_restarted {
-            self.memories.remove(&origin);
-        } else if let Some(memory) = self.memories.get_mut(&origin) {
+    /// Records that a peer can be reached again, and has not restarted.
+    pub(super) fn handle_return(&mut self, origin: PeerName) {
+        self.memories.remove(&origin);
+    }
+
+    /// Records that a restarted peer can be reached. It still has to register its names, but it may also give the
+    /// addresses of ended containers to new ones. Its old addresses are therefore returned only until no name has
+    /// come from it for `linger`. `None` means that its names may take any time to arrive.
+    pub(super) fn handle_restart(
+        &mut self,
+        origin: PeerName,
+        linger: Option<Duration>,
+        now: Instant,
+    ) {
+        if let Some(memory) = self.memories.get_mut(&origin) {
             memory.forget_at = now + REGISTRATION_TIME;
+            memory.linger = linger;
+            memory.restart_linger(now);
         }
     }
 

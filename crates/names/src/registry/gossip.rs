@@ -253,7 +253,7 @@ impl Registry {
                 None => {}
                 Some(MergeOutcome::Newer(change)) => {
                     self.changes.extend(change);
-                    self.doubts.handle_new_name(now);
+                    self.doubts.handle_new_name(entry.origin, now);
                     self.replace_lingering(entry.origin, &key);
                     heard.push((Freshness::Newer, entry));
                 }

@@ -5,7 +5,7 @@
 //! entry is, and a peer accepts only entries of the incarnation that it knows.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use wire::PeerName;
 use wire::names::{marked_run, run_marker};
@@ -14,14 +14,6 @@ use wire::nameserver::Entry;
 use super::{Registration, Registry, TABLES_MAX, registration};
 use crate::origin_table::{EntryKey, OriginTable};
 use crate::{AddressRecord, ZoneChange};
-
-/// How long the old names of a restarted peer are served while those of its new run arrive: longer than all peers take to
-/// learn of the restart and compare their tables.
-const LINGER: Duration = Duration::from_secs(3);
-/// Replaces [`LINGER`] if the restarted peer is a neighbour, because we compare tables with it at once.
-const LINGER_NEIGHBOUR: Duration = Duration::from_secs(1);
-/// Replaces [`LINGER`] in a sparse mesh, where comparisons are delayed.
-const LINGER_SPARSE: Duration = Duration::from_secs(10);
 
 impl Registry {
     /// Returns entries as they are sent to a peer: with the incarnation of each origin, if the peer reads that.
@@ -91,26 +83,21 @@ impl Registry {
         for (name, held) in &mut self.tables {
             let run = peers.get(name).copied().unwrap_or_default();
             let is_restarted = run != 0 && held.incarnation != 0 && held.incarnation != run;
-            if is_restarted && held.hidden_since.is_none() {
-                self.doubts
-                    .remember((*name, &held.table), &mut self.changes, now);
-                self.doubts.handle_return(*name, true, now);
+            if !is_restarted || held.hidden_since.is_some() {
+                continue;
             }
 
-            // A Weave Net neighbour would take up to 30 s to send the names that still exist.
-            if is_restarted && held.hidden_since.is_none() && self.mesh.weave_neighbours == 0 {
+            let linger = self.mesh.linger(*name);
+            self.doubts
+                .remember((*name, &held.table), &mut self.changes, now);
+            self.doubts.handle_restart(*name, linger, now);
+
+            if let Some(linger) = linger {
                 let table = std::mem::replace(&mut held.table, OriginTable::new(*name));
                 self.entries -= table.len();
                 let names: BTreeSet<Registration> =
                     table.live().map(|(key, _)| registration(key)).collect();
 
-                let linger = if self.mesh.is_sparse {
-                    LINGER_SPARSE
-                } else if self.mesh.incarnation_neighbours.contains(name) {
-                    LINGER_NEIGHBOUR
-                } else {
-                    LINGER
-                };
                 if !names.is_empty() {
                     self.restarts.lingering.insert(*name, (now + linger, names));
                     must_compare = true;
