@@ -11,7 +11,9 @@ mod completeness;
 mod gossip;
 mod handover;
 mod held;
+mod limits;
 mod markers;
+mod own;
 mod restarts;
 mod reverse;
 mod suspend;
@@ -21,7 +23,7 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use tracing::{info, warn};
+use tracing::info;
 use wire::PeerName;
 use wire::nameserver;
 
@@ -652,85 +654,6 @@ impl Registry {
         Secs::try_from(secs).unwrap_or(Secs::MAX)
     }
 
-    /// Deletes our own live names that match, and the IPv6 markers that only they needed. Returns the names.
-    fn delete_own(
-        &mut self,
-        is_selected: impl Fn(&EntryKey) -> bool,
-        now: Instant,
-    ) -> Vec<EntryKey> {
-        let deleted = self.tombstone_own(|key| is_selected(key) && !is_marker(&key.hostname), now);
-        if !deleted.is_empty() {
-            self.update_markers(now);
-        }
-        deleted
-    }
-
-    /// Replaces our own live entries that match by tombstones.
-    fn tombstone_own(
-        &mut self,
-        is_selected: impl Fn(&EntryKey) -> bool,
-        now: Instant,
-    ) -> Vec<EntryKey> {
-        let own = self.tables[&self.us].table.live();
-        let selected = own.filter(|(key, _)| is_selected(key));
-        let selected: Vec<_> = selected
-            .map(|(key, state)| (key.clone(), state.revision.version + 1))
-            .collect();
-
-        let tombstone = self.clock.unix_secs(now).max(1);
-        for (key, version) in &selected {
-            self.change_own(
-                key.clone(),
-                Revision {
-                    version: *version,
-                    tombstone,
-                },
-                now,
-            );
-        }
-        selected.into_iter().map(|(key, _)| key).collect()
-    }
-
-    /// Changes an entry of ours, and queues it for broadcast.
-    fn change_own(&mut self, key: EntryKey, revision: Revision, now: Instant) {
-        self.unsent.push(to_wire(self.us, &key, revision));
-        self.put(self.us, key.clone(), revision, now);
-        let is_deleted = !self.tables[&self.us].table.is_live(&key);
-        let suspended = self.suspended.get(&key.container);
-        let is_suspended = suspended.is_some_and(|names| names.contains(&registration(&key)));
-        if is_deleted && !is_suspended {
-            self.track_deleted(key);
-        }
-    }
-
-    /// Undoes [`Self::track_added`] for a name that was deleted.
-    fn track_deleted(&mut self, key: EntryKey) {
-        self.reverse.remove(&key);
-        if self.manual.remove(&registration(&key)) {
-            self.persist(key, false);
-        }
-    }
-
-    /// Makes an added name a candidate for its address's reverse name, and stores it on disk if a user added it. Such a
-    /// name stays on disk if it is later also registered automatically.
-    fn track_added(&mut self, key: &EntryKey, is_manual: bool) {
-        self.reverse.add(key);
-        if is_manual && self.manual.insert(registration(key)) {
-            self.persist(key.clone(), true);
-        }
-    }
-
-    fn persist(&mut self, key: EntryKey, is_live: bool) {
-        let name = AddName {
-            hostname: key.hostname,
-            container: key.container.to_string(),
-            address: key.address,
-            is_manual: true,
-        };
-        self.outputs
-            .push_back(NamesOutput::Persist { name, is_live });
-    }
-
     /// Sets an entry in a table that is not hidden.
     fn put(&mut self, origin: PeerName, key: EntryKey, revision: Revision, now: Instant) {
         let secs = self.secs(now);
@@ -772,95 +695,9 @@ impl Registry {
         }
     }
 
-    /// Expires tombstones and hidden tables.
-    fn sweep(&mut self, now: Instant) {
-        self.due.sweep = None;
-        let secs = self.secs(now);
-        let us = self.us;
-        for (name, stored) in &mut self.tables {
-            if let Some(version) = stored.table.expire_tombstones(secs)
-                && *name == us
-            {
-                self.version_floor = self.version_floor.max(version + 1);
-            }
-        }
-
-        let kept_secs = KEPT_FOR.as_secs();
-        self.tables.retain(|_, stored| {
-            let hidden = stored.hidden_since.map(|since| secs.saturating_sub(since));
-            hidden.is_none_or(|hidden| u64::from(hidden) < kept_secs)
-        });
-
-        self.recount_entries();
-        self.has_logged_full = false;
-    }
-
-    /// Drops expired tombstones to make room for live names.
-    fn make_room(&mut self) {
-        let us = self.us;
-        for (_, stored) in self.tables.iter_mut().filter(|(name, _)| **name != us) {
-            stored.table.forget_expired();
-        }
-        self.recount_entries();
-    }
-
-    fn entries_of_others(&self) -> usize {
-        self.entries - self.tables[&self.us].table.len()
-    }
-
-    fn recount_entries(&mut self) {
-        self.entries = self.tables.values().map(|stored| stored.table.len()).sum();
-        self.received_while_hidden = self
-            .tables
-            .values()
-            .map(|stored| stored.received_while_hidden)
-            .sum();
-    }
-
     /// Logs a line in Weave Net's format.
     fn log(&self, text: impl std::fmt::Display) {
         info!("[nameserver {}] {text}", self.us);
-    }
-
-    /// Returns whether there is room for an entry of another peer. If there is none, it tries to make room, at most
-    /// once per sweep, and logs a warning if that fails.
-    fn has_room(&mut self, origin: PeerName) -> bool {
-        if self.is_within_limits(origin) {
-            return true;
-        }
-        if self.has_logged_full {
-            return false;
-        }
-        self.has_logged_full = true;
-
-        if self.entries_of_others() >= ENTRIES_MAX {
-            self.make_room();
-        }
-        let has_room = self.is_within_limits(origin);
-        if !has_room {
-            warn!(%origin, "the DNS table is full: some names do not resolve on this host");
-        }
-        has_room
-    }
-
-    /// Returns whether one more entry of this origin stays within all size limits.
-    fn is_within_limits(&self, origin: PeerName) -> bool {
-        let stored = self.tables.get(&origin);
-        let is_unreachable = match stored {
-            Some(stored) => stored.hidden_since.is_some(),
-            None => self.mesh.peers.get(&origin).is_none_or(|uid| *uid == 0),
-        };
-        if is_unreachable && self.received_while_hidden >= UNREACHABLE_ENTRIES_MAX {
-            return false;
-        }
-
-        let fits_table = match stored {
-            // An unknown entry that others attribute to us becomes a tombstone at once, so tombstones count here.
-            Some(stored) if origin == self.us => stored.table.len() < PEER_ENTRIES_MAX,
-            Some(stored) => stored.table.live_count() < PEER_ENTRIES_MAX,
-            None => self.tables.len() < TABLES_MAX,
-        };
-        fits_table && self.entries_of_others() < ENTRIES_MAX
     }
 }
 
