@@ -89,7 +89,7 @@ pub enum AddError {
         domain: Hostname,
     },
     /// The name is one of those that Weft uses itself.
-    #[error("{0} is reserved: names must not begin with '~ipv6.'")]
+    #[error("{0} is reserved: names must not begin with '~ipv6.' or '~held.'")]
     Reserved(Hostname),
     /// The container id is too long.
     #[error("the container's id has more than {limit} bytes")]

@@ -323,7 +323,10 @@ impl Zone {
         }
     }
 
-    /// Looks a name up. If it has no addresses, tries it again without its leading `one`, `near` or `all`.
+    /// Looks a name up, and returns which of its addresses the client asks for.
+    ///
+    /// A client puts `one`, `near` or `all` before a name to choose among its addresses. A container may have such a
+    /// name itself, so `one.near.web` is tried first as it stands, then as `near.web`, and then as `web`.
     pub(crate) fn resolve(&self, mut below: &[u8]) -> (ZoneLookup<'_>, Choice) {
         let mut found = self.find(below);
         let mut choice = Choice::default();
@@ -343,7 +346,8 @@ impl Zone {
         matches!(self.resolve(below).0, ZoneLookup::Addresses(_))
     }
 
-    /// Replaces `best` with the replicas that are to be answered. There are none only if all are outdated.
+    /// Replaces `best` with the addresses of a name that have the best [`Rank`]. For example, a container that is
+    /// stopping is left out while another one serves the name. The result is empty only if all are [`Rank::Outdated`].
     pub(crate) fn select<'a>(
         &self,
         replicas: impl Iterator<Item = &'a Replica>,
@@ -354,8 +358,10 @@ impl Zone {
         select_best(ranked, best);
     }
 
+    /// Rates how likely an address is to serve a client. `is_near` says that the client prefers this host.
     fn rank(&self, replica: Replica, is_near: bool) -> Rank {
         if replica.is_remembered {
+            // Its host has left or restarted, so this is only the last address that we knew.
             match self.outlook.recall.get(&replica.origin) {
                 Some(Recall::Failure) => Rank::Outdated,
                 Some(Recall::Addresses) | None => Rank::Remembered,

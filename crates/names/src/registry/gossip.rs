@@ -197,31 +197,31 @@ impl Registry {
             .reminders
             .split_off(&(now + Duration::from_nanos(1)));
         let due = std::mem::replace(&mut self.due.reminders, later);
-        let names: BTreeSet<PeerName> = due.into_values().flatten().collect();
+        let arrived: BTreeSet<PeerName> = due.into_values().flatten().collect();
 
-        if self.mesh.is_sparse && names.len() > self.mesh.peers.len() * 3 / 4 {
-            // If nearly all peers are new to us, it is this peer that has just joined. Broadcast our own names again.
-            let own = self.reachable_tables().filter(|(name, _)| *name == self.us);
-            let own = own.flat_map(|(name, table)| {
-                table
-                    .live()
-                    .map(move |(key, state)| to_wire(name, key, state.revision))
-            });
-            let own = Vec::from_iter(own);
-            self.unsent.extend(own);
+        // If nearly all peers are new to us, we are the peer that has just joined. Our first broadcast may have come
+        // before they knew us, and in a sparse mesh our digests reach only a few neighbours.
+        let have_we_joined = arrived.len() > self.mesh.peers.len() * 3 / 4;
+        if self.mesh.is_sparse && have_we_joined {
+            self.broadcast_own_names();
         }
 
-        let tables = self.reachable_tables();
-        let started_at = self.start_in_weave_time(now);
-        let new = tables.filter(|(name, table)| names.contains(name) && table.live_count() > 0);
-        let new: Vec<_> = new.collect();
-        if new.is_empty() {
+        let arrived_tables: Vec<_> = self
+            .reachable_tables()
+            .filter(|(peer, table)| arrived.contains(peer) && table.live_count() > 0)
+            .collect();
+        if arrived_tables.is_empty() {
             return;
         }
 
-        let entries = new.into_iter().filter(|_| self.mesh.weave_neighbours > 0);
-        let entries = entries.flat_map(|(name, table)| entries_for_weave(name, table, started_at));
-        let entries: Vec<Entry> = entries.collect();
+        // Weave Net neighbours get the names themselves. Weft neighbours get a digest, and ask for what they lack.
+        let started_at = self.start_in_weave_time(now);
+        let mut entries = Vec::new();
+        if self.mesh.weave_neighbours > 0 {
+            for (peer, table) in arrived_tables {
+                entries.extend(entries_for_weave(peer, table, started_at));
+            }
+        }
         self.gossip_to_weave(&entries, None);
 
         if self.mesh.is_sparse {
@@ -229,6 +229,12 @@ impl Registry {
         } else {
             self.outputs.push_back(NamesOutput::GossipDigest);
         }
+    }
+
+    fn broadcast_own_names(&mut self) {
+        let own = self.tables[&self.us].table.live();
+        let entries = own.map(|(key, state)| to_wire(self.us, key, state.revision));
+        self.unsent.extend(entries);
     }
 
     /// Returns when the registry started, in Weave Net's time.
