@@ -512,7 +512,10 @@ impl Ipam {
         // Start a new generation, so that our entries for these ranges are newer than any copies that other peers have.
         let confirmed = merge_ranges(self.disputes.take_confirmed_unknown());
         if self.ring.renew(&confirmed) {
-            debug!(ranges = confirmed.len(), "a held range begins anew");
+            debug!(
+                ranges = confirmed.len(),
+                "starting a new generation of confirmed ranges"
+            );
             self.ring_changed();
             // Broadcast now. If we crashed before others heard of it, a Weave Net peer that took over our ranges would
             // use a lower version than ours.

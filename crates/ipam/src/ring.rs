@@ -428,7 +428,7 @@ impl Ring {
             assert!(free <= distance, "{free} addresses free of {distance}");
 
             if reported != free && is_frozen(token) {
-                tracing::trace!("what is frozen is not said anew");
+                tracing::trace!("not updating the free count of a frozen entry");
             } else if reported != free {
                 let entry = &mut Arc::make_mut(&mut self.entries)[index];
                 entry.free = free;
@@ -532,7 +532,7 @@ impl Ring {
             };
             let is_later = before.entries[old].version < entry.version;
             if is_later && self.entries[new].peer == us && entry.free <= self.distance(new) {
-                tracing::trace!("a word of ours that we forgot is taken as it is");
+                tracing::trace!("restoring a version of our entry from before our state was lost");
                 Arc::make_mut(&mut self.entries)[new] = *entry;
             }
         }

@@ -65,7 +65,7 @@ impl Ipam {
             self.outside_networks(hosts, |ipam| ipam.take_address(allocation, hosts, now))?;
         let cidr = allocation.subnet.cidr(address);
         if !self.disputes.unknown.is_empty() {
-            debug!(%cidr, "using new space while the old is held");
+            debug!(%cidr, "allocating from newly donated space while our earlier ranges are held");
         }
         self.assign(ticket, &allocation.ident, cidr, allocation.is_container);
         Some(Ok(Answer::Address(cidr)))
@@ -210,7 +210,7 @@ impl Ipam {
     /// addresses in the requested range, and ours count even while we may not use them. We send a notice that says
     /// so, but a Weave Net peer on the route does not relay it. In the donor's own part we have no free addresses.
     fn part_owned_by(&mut self, donor: PeerName, range: Range) -> Option<Range> {
-        debug!(%donor, "asking for a part of the donor's own");
+        debug!(%donor, "asking for space in a range that only the donor owns");
         let owned = self.ring.owned_ranges(donor).into_iter();
         let parts = owned.filter_map(|owned| owned.intersection(range));
 
@@ -225,7 +225,7 @@ impl Ipam {
     pub(super) fn asks_for_ring(&mut self, donor: PeerName, range: Range, now: Instant) -> bool {
         let needs_ring = self.disputes.may_report_old_donation(donor);
         if needs_ring {
-            debug!(%donor, "asking for a ring before space");
+            debug!(%donor, "asking a donor for its ring before asking for space");
             self.donors.ask_for_ring(donor, range, now);
             self.ask_for_ring(donor);
         }

@@ -127,7 +127,7 @@ impl Ipam {
             return 0;
         }
 
-        tracing::debug!(victim = %removed, ranges = taken.len(), "taking over");
+        tracing::debug!(%removed, ranges = taken.len(), "taking over the ranges of a removed peer");
         self.disputes.stop_awaiting(removed);
         let mut count = 0;
         for &range in &taken {
@@ -143,7 +143,9 @@ impl Ipam {
 
         let reachable = Arc::clone(&self.mesh.reachable);
         if reachable.len() > 1 {
-            tracing::debug!("what was taken over waits for those in reach");
+            tracing::debug!(
+                "holding the ranges of a removed peer until all reachable peers confirm the takeover"
+            );
         }
         self.hold_until_confirmed(&taken, &reachable, removed);
         count

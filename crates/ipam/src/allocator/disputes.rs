@@ -286,7 +286,7 @@ impl Disputes {
 
         let has_shrunk = self.unconfirmed.len() < before;
         if has_shrunk {
-            tracing::debug!("who owns nothing and is gone is not awaited any more");
+            tracing::debug!("no longer waiting for an unreachable witness that owns nothing");
         }
         has_shrunk
     }
@@ -304,7 +304,7 @@ impl Disputes {
         let before = self.unconfirmed.len();
         self.unconfirmed.retain(|held| held.witness != peer);
         if self.unconfirmed.len() < before {
-            tracing::debug!(%peer, "who is removed is not awaited any more");
+            tracing::debug!(%peer, "no longer waiting for a witness that was removed");
         }
     }
 
@@ -328,10 +328,12 @@ impl Disputes {
         }
 
         if has_confirmed {
-            tracing::trace!(former = %witness, "who was awaited agrees");
+            tracing::trace!(former = %witness, "a witness has confirmed our ranges");
         }
         if has_confirmed && rejects_our_ring {
-            tracing::debug!("who never takes our ring is not awaited any more");
+            tracing::debug!(
+                "no longer waiting for a witness that agrees to the owner but never merges our ring"
+            );
         }
 
         let is_behind = agreed
@@ -362,7 +364,7 @@ impl Disputes {
             };
             let returns = self.returns.entry(*newcomer).or_default();
             if *returns < RETURNS_MAX {
-                tracing::debug!("who is awaited is back, and has its time again");
+                tracing::debug!("a witness has reconnected; restarting its timeout");
                 *returns += 1;
                 *rounds = 0;
             }
@@ -390,7 +392,7 @@ impl Disputes {
             let mut unasked = held.clone();
             unasked.retain(|range| !overlaps_any(&awaited, *range));
             if !unasked.is_empty() {
-                tracing::debug!("who comes into reach is awaited too");
+                tracing::debug!("a newly reachable peer must also confirm our held ranges");
                 self.await_confirmation(newcomer, &unasked);
             }
         }
@@ -426,7 +428,7 @@ impl Disputes {
 
         let has_shrunk = self.unconfirmed.len() < before;
         if has_shrunk {
-            tracing::debug!("who owns nothing and is silent is not awaited any more");
+            tracing::debug!("no longer waiting for a silent witness that owns nothing");
         }
         has_shrunk
     }

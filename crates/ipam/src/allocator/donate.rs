@@ -50,16 +50,16 @@ impl Ipam {
         now: Instant,
     ) {
         if self.ring.is_empty() {
-            return debug!(%to, "no ring to give from yet");
+            return debug!(%to, "not donating: there is no ring yet");
         }
         if self.event.name_conflict.is_some() {
-            return debug!(%to, "nothing is given away under a contested name");
+            return debug!(%to, "not donating: another host has our peer name");
         }
         if self.is_unsaved() {
-            return debug!(%to, "nothing is donated while the state cannot be written");
+            return debug!(%to, "not donating: the state cannot be written");
         }
         if self.disputes.refused().contains_key(&to) {
-            debug!(%to, "its ring is another: it would not hear of what we gave it");
+            debug!(%to, "not donating: the requester's ring is incompatible with ours");
             return ranges.iter().for_each(|range| self.deny(to, *range));
         }
 
@@ -128,7 +128,7 @@ impl Ipam {
             .take_claims(|address| space.is_usable(address), now);
         for (to, ranges) in claims {
             if self.mesh.reachable.contains(&to) {
-                debug!(%to, "who asked for an address that was held comes first");
+                debug!(%to, "donating addresses that a peer claimed while they were held");
                 // Skip the pause, during which the addresses would go to someone else.
                 self.requesters.end_pause(to);
                 self.answer_space_requests(to, &ranges, true, now);

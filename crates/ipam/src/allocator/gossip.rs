@@ -185,19 +185,32 @@ impl Ipam {
         }
     }
 
-    /// Requests the rings of the peers that have not confirmed our ranges, and of those that contested ranges, which
-    /// may have changed their view. A witness of a takeover is first sent our ring by unicast, because a broadcast
-    /// could arrive after the request.
+    /// Tries to free the ranges that we [hold back](super::disputes) because other peers may use them. Stops waiting
+    /// for peers that will not answer, and asks the others for their rings.
     pub(super) fn ask_about_disputes(&mut self) {
+        self.expire_disputes();
+        self.ask_disputants();
+    }
+
+    fn expire_disputes(&mut self) {
         let has_contest_ended = self.disputes.forget_unreached(&self.mesh.reachable);
         let has_wait_ended = self.disputes.expire_silent_witnesses(&self.ring.owners());
         if has_contest_ended || has_wait_ended {
             self.after_blocking_changed();
         }
+
+        // We ask these peers whether they ran the same `rmpeer` as we did. That no longer matters once we hold back
+        // none of the removed peer's ranges.
         if !self.disputes.possible_rivals.is_empty() && !self.may_have_rival() {
             self.disputes.possible_rivals.clear();
         }
+    }
 
+    /// Asks for the ring of each reachable peer whose agreement would free a range.
+    ///
+    /// A peer can confirm our `rmpeer` only after it has seen our ring. Our broadcast of that ring could arrive after
+    /// the request, so a peer that may not have seen it gets the ring by unicast first.
+    fn ask_disputants(&mut self) {
         let uninformed = self.disputes.uninformed_witnesses();
         let update = (!uninformed.is_empty()).then(|| self.ring_update());
         let mut disputants = self.disputes.disputants();
@@ -272,7 +285,7 @@ impl Ipam {
             let kept = self.occupants.len();
             self.reserve_for_remote_user(sender, used);
             if self.occupants.len() > kept {
-                debug!(teller = %sender, "a ring names held addresses that its teller uses");
+                debug!(%sender, "a received ring lists held addresses that its sender uses");
             }
 
             // If the ring shows that our ranges were taken over, give them up and merge it again.
@@ -302,7 +315,7 @@ impl Ipam {
         contests: Vec<Contest>,
     ) {
         for contest in &contests {
-            debug!(teller = %sender, text = contest.text, "contest");
+            debug!(%sender, text = contest.text, "a received ring contests a range that is in use here");
         }
 
         let rival_contests = self.rival_contests(sender, theirs, &contests);
@@ -312,10 +325,10 @@ impl Ipam {
             .set_contests(sender, [contests, rival_contests].concat())
         {
             let count = self.disputes.contested().len();
-            warn!(teller = %sender, count, "the set of conflicting ranges changed");
+            warn!(%sender, count, "the set of conflicting ranges changed");
             self.after_blocking_changed();
             if is_rival {
-                debug!(teller = %sender, "who took over the same is awaited too");
+                debug!(%sender, "holding ranges that another peer took over too, until it accepts our ring");
                 self.send_ring(sender);
             }
         }
@@ -398,7 +411,7 @@ impl Ipam {
             let start = gain.range.start;
             let is_old = self.ring.generation(start) < before.generation(start);
             if is_old {
-                debug!(range = %gain.range, "a gift of an earlier generation");
+                debug!(range = %gain.range, "received a donation from an earlier generation of the range");
             }
             let Some(former) = gain.from else {
                 continue;
@@ -416,7 +429,7 @@ impl Ipam {
             // is old: a donor does not know whether another peer has taken its range over.
             let is_requested = !is_old && self.donors.answers(sender, gain.range, now);
             if may_use_it && former != sender && !is_requested {
-                warn!(range = %gain.range, %former, teller = %sender, "range is not used until its previous owner confirms the transfer");
+                warn!(range = %gain.range, %former, %sender, "range is not used until its previous owner confirms the transfer");
                 self.disputes.unconfirmed.push(Unconfirmed {
                     range: gain.range,
                     witness: former,
@@ -441,7 +454,7 @@ impl Ipam {
         let room = HELD_MAX.saturating_sub(self.disputes.unconfirmed.len());
         returned.truncate(room / (self.mesh.reachable.len() + 1));
         if !returned.is_empty() {
-            debug!("what comes in an unheard generation waits for those in reach");
+            debug!("holding ranges that returned to us until all reachable peers confirm them");
             let mut witnesses = BTreeSet::clone(&self.mesh.reachable);
             witnesses.insert(sender);
             self.hold_until_confirmed(&returned, &witnesses, self.config.name);
@@ -499,7 +512,7 @@ impl Ipam {
         let unexplained = merged.gained.iter().filter(|gain| !is_new_donation(gain));
         let unexplained: Vec<Range> = unexplained.map(|gain| gain.range).collect();
         if !unexplained.is_empty() {
-            debug!(teller = %sender, "ours since before our disk was lost, perhaps");
+            debug!(%sender, "a later ring assigns us ranges that we may have owned before our state was lost");
         }
         self.hold_unknown_ranges(unexplained.into_iter(), sender, others);
     }
@@ -521,7 +534,10 @@ impl Ipam {
         if !gained.is_empty() {
             let mut witnesses = self.all_other_peers();
             witnesses.extend(others);
-            debug!(ranges = gained.len(), "our disk was lost");
+            debug!(
+                ranges = gained.len(),
+                "holding ranges that we owned before our state was lost"
+            );
             self.hold_until_confirmed(&gained, &witnesses, sender);
         }
     }
@@ -557,7 +573,7 @@ impl Ipam {
         if !self.may_have_rival() {
             return;
         }
-        debug!("who comes into reach may have taken over the same");
+        debug!("asking newly reachable peers whether they took over the same ranges");
         for &to in newcomers {
             self.disputes.possible_rivals.insert(to);
             self.ask_for_ring(to);

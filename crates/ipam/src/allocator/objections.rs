@@ -87,7 +87,7 @@ impl Ipam {
         if waiting.is_empty() {
             self.objections.forget(former);
         } else if self.insists(theirs, &waiting) {
-            debug!(%former, "who insists on a range does not wait for others any more");
+            debug!(%former, "returning a range without waiting for other witnesses, because its former owner keeps objecting");
             self.objections.forget(former);
             due.extend(waiting);
         } else {
@@ -98,16 +98,16 @@ impl Ipam {
 
     fn log_why_objection_waits(&self, theirs: &Ring, ranges: &[Range]) {
         let former = theirs.us();
-        debug!(%former, "a rival gets nothing that others have not agreed to");
+        debug!(%former, "not returning a range before the other witnesses have answered");
         let contested = merge_ranges(self.disputes.contested_by_others(former).collect());
         if ranges.iter().any(|range| overlaps_any(&contested, *range)) {
-            debug!(%former, "what is objected to is contested by a third");
+            debug!(%former, "not returning a range that a third peer contests");
         }
         if ranges
             .iter()
             .any(|range| theirs.generation(range.start) == 0)
         {
-            debug!(%former, "who objects may have passed it on");
+            debug!(%former, "not returning a range that its former owner may have donated since");
         }
     }
 
@@ -150,7 +150,7 @@ impl Ipam {
             let released = ranges.flat_map(|range| self.space.usable(*range));
             let released: Vec<Range> = released.collect();
             if !released.is_empty() {
-                debug!(%former, "an objection that stood is heeded");
+                debug!(%former, "returning a range to a peer that objected while it was held");
             }
             self.give_back(former, released);
 

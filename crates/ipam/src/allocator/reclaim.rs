@@ -99,7 +99,7 @@ impl Ipam {
             if is_majority {
                 absence.since.get_or_insert(now);
             } else if let Some(since) = absence.since.take() {
-                debug!("cut off from most: an absence counts no further");
+                debug!("pausing the reclaim timer, because no majority is reachable");
                 absence.earlier += now.saturating_duration_since(since);
             }
         }
@@ -161,7 +161,7 @@ impl Ipam {
             ..Campaign::default()
         };
 
-        debug!(%victim, round, "calling a ballot on a peer that is gone");
+        debug!(%victim, round, "starting a vote on reclaiming the ranges of an unreachable peer");
         self.victims.campaigns.insert(victim, campaign);
         self.broadcast_vote(victim, vote.epoch, round, Body::Prepare, now);
     }
@@ -313,7 +313,7 @@ impl Ipam {
 
     /// Handles a refusal. The next tick starts a ballot with a round above the one in the message.
     fn handle_refused(&mut self, from: PeerName, message: Message) {
-        debug!(%from, victim = %message.victim, "vote refused");
+        debug!(%from, victim = %message.victim, "a peer refused our proposal to reclaim ranges");
         let Some(vote) = self.victims.votes.get_mut(&message.victim) else {
             return;
         };

@@ -44,7 +44,7 @@ impl Ipam {
             let is_held = self.is_unused_of_ours(address) && !self.space.is_usable(address);
             let is_new = !self.occupants.contains_key(&address);
             if is_held && is_new && self.occupants.len() < limit {
-                debug!(%user, "an address that is held is kept for who uses it");
+                debug!(%user, "reserving a held address for the peer that uses it");
                 self.occupants.insert(address, user);
             }
         }

@@ -32,7 +32,7 @@ impl Ipam {
             .iter()
             .filter(|contest| contest.is_lost)
             .filter(|contest| contest.is_taken_over || self.took_over(contest.range))
-            .inspect(|contest| debug!(range = %contest.range, "yielding to who took over"))
+            .inspect(|contest| debug!(range = %contest.range, "giving up a range that another peer has taken over"))
             .filter_map(|contest| self.segment_containing(contest.range.start))
             .collect();
         if parts.is_empty() {

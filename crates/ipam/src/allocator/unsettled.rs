@@ -143,7 +143,7 @@ impl Ipam {
                 .flat_map(|range| within(&ours, range))
                 .filter(|range| !is_held(range));
             for range in to_hold.take(HELD_MAX.saturating_sub(unconfirmed.len())) {
-                debug!(%range, %owner, "a cut waits for the owner that never heard of it");
+                debug!(%range, %owner, "holding a split-off range until the new owner confirms the split");
                 unconfirmed.push(Unconfirmed {
                     range,
                     witness: owner,
@@ -162,7 +162,7 @@ impl Ipam {
         has_overruled: bool,
     ) {
         for owner in unaware.into_iter().take(UNAWARE_MAX) {
-            debug!(%owner, "an owner is told of a cut that it never heard of");
+            debug!(%owner, "telling the new owner of a range about a split that it has not seen");
             if self.mesh.reachable.contains(&owner) {
                 self.send_ring(owner);
             } else {

@@ -401,11 +401,11 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             theirs.version = generation;
         }
         if is_old && takes_from_us && !is_used {
-            tracing::debug!(%token, peer = %theirs.peer, "a peer has this range since before we took it over");
+            tracing::debug!(%token, peer = %theirs.peer, "accepting a donation that predates our takeover");
         }
 
         if is_old && is_used {
-            tracing::debug!(%token, peer = %theirs.peer, "we use a range that was cut unheard");
+            tracing::debug!(%token, peer = %theirs.peer, "rejecting a donation that predates our takeover, because we use its addresses");
             theirs.peer = self.ring.us;
             theirs.free = 0;
             self.has_overruled = true;
@@ -440,7 +440,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         let is_ours = mine.peer == self.ring.us && theirs.peer == self.ring.us;
         let is_uncut = is_ours && mine.version == theirs.version && clipped.free < theirs.free;
         if is_uncut {
-            tracing::trace!("our entry is believed uncut");
+            tracing::trace!("the sender has not seen that our range was split");
         }
         Entry {
             version: clipped.version.saturating_add(u32::from(is_uncut)),
@@ -452,7 +452,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
     fn choose(&mut self, mine: Entry, theirs: Entry) -> Entry {
         if mine.peer != self.ring.us {
             if mine.peer != theirs.peer {
-                tracing::trace!("an entry has two other owners");
+                tracing::trace!("the rings assign an entry to two different peers");
             }
             return rank_max(mine, theirs);
         }
@@ -463,10 +463,10 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             && our_generation != their_generation
             && our_generation.min(their_generation) > 0
         {
-            tracing::trace!("two successors of different generations");
+            tracing::trace!("another peer claims our entry in a different generation");
         }
         if theirs.version < mine.version {
-            tracing::trace!("an older word about our entry");
+            tracing::trace!("ignoring an older version of our entry");
             return mine;
         }
 
@@ -475,7 +475,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
             // count is the true one, and its version must beat theirs.
             let is_newer = theirs.version > mine.version;
             if is_newer {
-                tracing::trace!("a word of ours that we forgot");
+                tracing::trace!("received a version of our entry from before our state was lost");
             }
             let version = theirs.version.saturating_add(u32::from(is_newer));
             return Entry { version, ..mine };
@@ -488,7 +488,7 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         let is_tie = !is_lost && theirs.version == mine.version;
         if is_tie {
             let token = Ipv4Addr::from_bits(mine.token);
-            tracing::debug!(%token, "of two equal words ours stands");
+            tracing::debug!(%token, "our entry wins a tie between equal versions");
         }
         let kept = Entry {
             version: mine.version.saturating_add(u32::from(is_tie)),
@@ -603,7 +603,7 @@ fn with_remains<'a>(theirs: &'a [Entry], ours: &[Entry]) -> Cow<'a, [Entry]> {
     let remains = remains(theirs, ours).chain(remains(ours, theirs));
     let remains = remains.inspect(|entry| {
         let token = Ipv4Addr::from_bits(entry.token);
-        tracing::debug!(%token, heir = %entry.peer, "remains of a removed peer");
+        tracing::debug!(%token, owner = %entry.peer, "reassigning an entry of a removed peer to the peer that took it over");
     });
     received.extend(remains.map(|entry| (entry.token, entry)));
     Cow::Owned(received.into_values().collect())
