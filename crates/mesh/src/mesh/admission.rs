@@ -20,7 +20,7 @@ use wire::{DuplicateEvidence, DuplicatePeer, LinkId, PeerName};
 
 use super::delta_gossip::DELTA_CHANNEL;
 use super::links::{LinkProgress, Links};
-use super::name_claim::Check;
+use super::name_claim::{Answer, Check};
 use crate::dial_scheduler::CloseReason;
 use crate::link::{Admission, CONGESTED_BYTES};
 
@@ -105,7 +105,7 @@ impl Links<'_> {
             holder,
             connection: connection.map(|old| (old, self.table.ready(old).received_count)),
             deadline: now + CHECK_TIMEOUT,
-            is_taken: None,
+            answer: Answer::Missing,
         };
         Some((check, next_hop))
     }
@@ -168,17 +168,22 @@ impl Links<'_> {
         checks.retain(|id, _| table.get(*id).is_some());
         let is_over = |check: &Check| {
             let is_gone = |(old, _)| table.get(old).is_none();
-            check.is_taken.is_some()
+            check.answer != Answer::Missing
                 || check.deadline <= now
                 || check.connection.is_some_and(is_gone)
         };
         let (id, check) = checks.extract_if(.., |_, check| is_over(check)).next()?;
 
-        // Without a verdict, the name counts as taken only if a holder that cannot answer checks has sent anything since.
-        let has_replied = check.connection.is_some_and(|(old, received)| {
+        // A holder with an older release ignores checks. Any message from it since the check shows that it is alive.
+        let is_old_holder_alive = check.connection.is_some_and(|(old, received)| {
             let link = self.table.find_ready(old);
             link.is_some_and(|link| link.received_count > received) && self.may_ignore_check(old)
         });
+        let is_taken = match check.answer {
+            Answer::Taken => true,
+            Answer::Free => false,
+            Answer::Missing => is_old_holder_alive,
+        };
 
         let link = self.table.ready_mut(id);
         link.admission = Admission::Open;
@@ -186,16 +191,18 @@ impl Links<'_> {
         let uid = link.features.uid;
         let age = Age::announced(&link.features);
 
-        if !check.is_taken.unwrap_or(has_replied) {
+        if !is_taken {
             self.superseded.forget(name, uid);
             return Some((id, self.admit_unless_refused(id, now)));
         }
 
         info!(conn = %self.table.label(id), "refusing the connection: {ITS_NAME_IS_TAKEN}");
-        // Close the link without telling the newcomer that its name is taken, if it announced no age or may be the
-        // older daemon. The latter is possible if other peers have accepted it and the holder sent no verdict, but
-        // only showed that it is alive: then nobody has compared the two ages.
-        if age.is_none_or(|age| check.is_taken.is_none() && age.standing == Standing::Accepted) {
+        // A newcomer that is told that its name is taken leaves the network. That would be wrong if it is the first
+        // host and the holder its copy, which is possible if other peers have accepted it and nobody compared the ages.
+        let is_accepted_elsewhere = age.is_some_and(|age| age.standing == Standing::Accepted);
+        let may_be_first_host = is_accepted_elsewhere && check.answer == Answer::Missing;
+        let understands_refusal = age.is_some();
+        if may_be_first_host || !understands_refusal {
             // Close at once. A link that stays up for over a second gets fast retries, and would be redialled every
             // second.
             self.end(id, ITS_NAME_IS_TAKEN, CloseReason::NameCollision, now);
@@ -329,7 +336,11 @@ impl Links<'_> {
                 for (held, check) in &mut self.claim.checks {
                     let link = self.table.find_ready(*held);
                     if link.is_some_and(|link| link.remote() == name && link.features.uid == uid) {
-                        check.is_taken = Some(is_taken);
+                        check.answer = if is_taken {
+                            Answer::Taken
+                        } else {
+                            Answer::Free
+                        };
                     }
                 }
             }

@@ -50,8 +50,18 @@ pub(super) struct Check {
     /// Our connection to the holder, and how many messages had arrived on it when the check began.
     pub(super) connection: Option<(LinkId, u64)>,
     pub(super) deadline: Instant,
-    /// The verdict, once it has arrived.
-    pub(super) is_taken: Option<bool>,
+    pub(super) answer: Answer,
+}
+
+/// The answer to a [`Check`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Answer {
+    /// None has arrived. The holder may be dead, or run a release that ignores checks.
+    Missing,
+    /// The holder has compared its age with the newcomer's, and keeps the name.
+    Taken,
+    /// The holder has given the name up, or no peer has a route to it.
+    Free,
 }
 
 impl NameClaim {
