@@ -153,7 +153,7 @@ pub struct Fastdp {
     /// Whether the tunnel is confirmed and has not failed.
     is_live: bool,
     /// Whether the peer's heartbeats are accepted. After a Weft peer's hello, only authenticated messages are.
-    is_translating: bool,
+    accepts_heartbeats: bool,
     /// Whether a heartbeat ever arrived, and whether the peer ever acknowledged one of ours.
     was_heard: bool,
     was_acknowledged: bool,
@@ -195,7 +195,7 @@ impl Fastdp {
             ours,
             theirs: None,
             is_live: false,
-            is_translating: false,
+            accepts_heartbeats: false,
             was_heard: false,
             was_acknowledged: false,
             outputs: VecDeque::new(),
@@ -257,17 +257,19 @@ impl Fastdp {
         })
     }
 
-    /// Goes back to using heartbeats in place of probes. `has_worked` says that probes have already shown the path to
-    /// work.
-    pub(crate) const fn start_translating(&mut self, has_worked: bool) {
+    /// Accepts Weave Net's heartbeats, because the peer is Weave Net or an older release, or one end prepares a handover.
+    ///
+    /// If Weft's probes have already shown the path to work (`has_worked`), the tunnel stays established without
+    /// waiting for the first heartbeats.
+    pub(crate) const fn start_heartbeats(&mut self, has_worked: bool) {
         self.was_heard |= has_worked;
         self.was_acknowledged |= has_worked;
-        self.is_translating = true;
+        self.accepts_heartbeats = true;
     }
 
-    /// Ignores the peer's heartbeats from now on.
-    pub(crate) const fn stop_translating(&mut self) {
-        self.is_translating = false;
+    /// Ignores heartbeats from now on. Anyone can forge them, and the peer has agreed to send authenticated probes.
+    pub(crate) const fn stop_heartbeats(&mut self) {
+        self.accepts_heartbeats = false;
     }
 
     /// Handles a control message from the peer's state machine.
@@ -385,7 +387,7 @@ impl Fastdp {
     }
 
     fn handle_heartbeat(&mut self, from: SocketAddr) {
-        if !self.is_translating || !self.move_to(from) {
+        if !self.accepts_heartbeats || !self.move_to(from) {
             return;
         }
         // Weave Net expects an acknowledgement only for its first heartbeat, and a Weft peer for each.
@@ -455,7 +457,7 @@ mod tests {
         ] {
             let mut near = Fastdp::new(config("192.0.2.2:6783", is_weft)).expect("it is usable");
             near.confirm();
-            near.start_translating(false);
+            near.start_heartbeats(false);
 
             let from = "192.0.2.2:1".parse().expect("an address");
             for connection_uid in [UID, UID, UID + 40, UID + 41, UID - 1] {
@@ -479,8 +481,8 @@ mod tests {
     fn a_heartbeat_does_not_change_the_address_after_a_hello() {
         let mut near = Fastdp::new(config("192.0.2.2:6783", true)).expect("it is usable");
         near.confirm();
-        near.start_translating(true);
-        near.stop_translating();
+        near.start_heartbeats(true);
+        near.stop_heartbeats();
         let from = "192.0.2.66:1".parse().expect("an address");
         near.handle_event(FastdpEvent::Heard {
             from,
@@ -497,7 +499,7 @@ mod tests {
         config.ipsec_as = Some(wire::PeerName::from_bytes([1; 6]));
         let mut near = Fastdp::new(config).expect("it is usable");
         near.confirm();
-        near.start_translating(false);
+        near.start_heartbeats(false);
         let Some(TunnelOutput::Control { tag: 1, body }) = near.poll_output() else {
             panic!("no announcement");
         };

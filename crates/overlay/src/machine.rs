@@ -146,20 +146,20 @@ impl TunnelStateMachine {
 
     /// Switches to the heartbeats and MTU tests that Weave Net and older Weft releases understand. `has_worked` says
     /// that probes have already shown the path to work.
-    pub(crate) fn start_translating(&mut self, has_worked: bool, now: Instant) {
+    pub(crate) fn start_heartbeats(&mut self, has_worked: bool, now: Instant) {
         if let Self::Fastdp(fastdp) = self {
-            fastdp.start_translating(has_worked);
+            fastdp.start_heartbeats(has_worked);
         } else if let Some(sleeve) = self.sleeve_mut() {
-            sleeve.start_translating(has_worked, now);
+            sleeve.start_heartbeats(has_worked, now);
         }
     }
 
     /// Stops heartbeats, because the peer's hello shows that it understands Weft's probe messages.
-    pub(crate) fn stop_translating(&mut self) {
+    pub(crate) fn stop_heartbeats(&mut self) {
         if let Self::Fastdp(fastdp) = self {
-            fastdp.stop_translating();
+            fastdp.stop_heartbeats();
         } else if let Some(sleeve) = self.sleeve_mut() {
-            sleeve.stop_translating();
+            sleeve.stop_heartbeats();
         }
     }
 

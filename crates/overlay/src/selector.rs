@@ -214,7 +214,7 @@ impl PathSelector {
         let expects_hello = self.config.capabilities.contains(Capability::Probes);
         let has_sent_hello = expects_hello && self.say_hello(false);
         if !has_sent_hello {
-            self.start_translating(now);
+            self.start_heartbeats(now);
         }
         if self.best.is_none() {
             self.choose_or_fail(None);

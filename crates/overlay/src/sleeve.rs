@@ -114,7 +114,7 @@ impl Sleeve {
     }
 
     /// Starts heartbeats, on a path that may have worked without them.
-    pub(crate) fn start_translating(&mut self, has_worked: bool, now: Instant) {
+    pub(crate) fn start_heartbeats(&mut self, has_worked: bool, now: Instant) {
         self.was_heard |= has_worked;
         self.was_acknowledged |= has_worked;
 
@@ -141,7 +141,7 @@ impl Sleeve {
         });
     }
 
-    pub(crate) const fn stop_translating(&mut self) {
+    pub(crate) const fn stop_heartbeats(&mut self) {
         self.translation = None;
     }
 

@@ -90,8 +90,8 @@ pub struct Wireguard {
     uid: u64,
     pairing: WireguardPairing,
     endpoint: SocketAddr,
-    /// Largest IP packet of the bridge, in bytes, if the eBPF programs reach the neighbour's VXLAN port.
-    programs_mtu_bytes: Option<usize>,
+    /// The bridge's MTU if eBPF forwards this tunnel's frames, and `None` if the daemon does.
+    ebpf_mtu_bytes: Option<usize>,
     stage: Stage,
     is_punched: bool,
 }
@@ -111,20 +111,25 @@ impl Wireguard {
         let pairing = config.paths.and_then(|paths| paths.pairing);
         let pairing = pairing.ok_or(Unusable::Unpaired)?;
 
+        // The peer's WireGuard port follows from its router port (usually 6783), which it announced in the handshake.
+        // If we dialled another port, a NAT forwards that one, and we assume that it forwards the next ports too. That
+        // does not hold for the random port that a NAT has opened for hole punching.
         let mut endpoint = canonical(config.remote_address);
-        // If the dialled port is forwarded to another, the ports after it are assumed to be forwarded too.
-        let (router_port, stage) = if config.outbound {
-            (endpoint.port(), Stage::Waiting)
+        let is_dialled_directly = config.outbound && config.punched_port.is_none();
+        let router_port = if is_dialled_directly {
+            endpoint.port()
         } else {
-            (pairing.port, Stage::ReadyUnsent)
+            pairing.port
         };
-        // After NAT hole punching, the link's remote port does not predict the WireGuard port, so use the announced
-        // one.
-        endpoint.set_port(port(
-            config.punched_port.map_or(router_port, |_| pairing.port),
-        ));
+        endpoint.set_port(port(router_port));
 
-        let has_programs = pairing.is_kernel && pairing.port == config.local.port;
+        let stage = if config.outbound {
+            Stage::Waiting
+        } else {
+            Stage::ReadyUnsent
+        };
+        // Inside the kernel's WireGuard, eBPF sends VXLAN to our own VXLAN port number, so the peer must use the same.
+        let uses_ebpf = pairing.is_kernel && pairing.port == config.local.port;
         let path_config = TunnelConfig {
             remote_address: endpoint,
             punched_port: config.punched_port.map(|_| endpoint.port()),
@@ -135,7 +140,7 @@ impl Wireguard {
             uid: config.uid,
             pairing,
             endpoint,
-            programs_mtu_bytes: has_programs.then_some(config.local.mtu_bytes),
+            ebpf_mtu_bytes: uses_ebpf.then_some(config.local.mtu_bytes),
             stage,
             is_punched: config.punched_port.is_some(),
         })
@@ -180,7 +185,7 @@ impl Wireguard {
 
     /// Returns whether the kernels of both ends carry the tunnel's frames.
     pub const fn is_between_kernels(&self) -> bool {
-        self.programs_mtu_bytes.is_some() && self.pairing.is_between_kernels()
+        self.ebpf_mtu_bytes.is_some() && self.pairing.is_between_kernels()
     }
 
     /// Returns whether probes can leave.
@@ -193,9 +198,9 @@ impl Wireguard {
         let path = self.prober.params(state);
         let is_too_long = |bytes: usize| bytes > path.mtu_bytes;
         WireguardParams {
-            uses_ebpf: self.programs_mtu_bytes.is_some(),
+            uses_ebpf: self.ebpf_mtu_bytes.is_some(),
             outlasts_daemons: state.works && self.is_between_kernels(),
-            is_narrow: self.programs_mtu_bytes.is_some_and(is_too_long),
+            is_narrow: self.ebpf_mtu_bytes.is_some_and(is_too_long),
             is_punched: self.is_punched,
             hold_count: state.hold_count,
             path,

@@ -115,7 +115,7 @@ impl WeaveNeighbours {
         }
         let lines: Vec<String> = next.iter().map(IpAddr::to_string).collect();
         if let Err(error) = std::fs::write(&self.path, lines.join("\n")) {
-            tracing::debug!(%error, "after a crash originals have to dial us");
+            tracing::debug!(%error, "cannot save the list of Weave Net neighbours, so they have to dial us after a crash");
         }
         self.written = next;
     }

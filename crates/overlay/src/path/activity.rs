@@ -30,9 +30,10 @@ pub(crate) struct Activity {
     sent_at: Option<Instant>,
     /// When the first frame since the last reading was sent.
     first_frame_at: Option<Instant>,
-    /// When a frame was sent, after which no frame arrived until the next reading.
+    /// When we last sent a frame and then received nothing for [`READ_DELAY`]. The path may have failed, so it is probed.
     pub(super) unanswered_frame_at: Option<Instant>,
-    /// The last time at which frames may have been sent that some paths do not carry.
+    /// The last reading that counted at least [`LARGE_BYTES_MIN`] new bytes. One of those frames may have exceeded the
+    /// path's MTU, so the MTU is checked again.
     pub(super) large_frames_at: Option<Instant>,
     /// When the data plane last had a batch of datagrams to send.
     pub(super) batch_at: Option<Instant>,

@@ -51,7 +51,7 @@ impl PathSelector {
             self.outputs.extend(withdrawal.map(SelectorOutput::Control));
             self.greeting.repeat_at = Some(now + HANDOVER_TIME);
         }
-        self.start_translating(now);
+        self.start_heartbeats(now);
     }
 
     pub(super) const fn is_translated(&self) -> bool {
@@ -75,7 +75,7 @@ impl PathSelector {
     pub(super) fn handle_hello(&mut self, body: &[u8], now: Instant) {
         // An empty hello withdraws the earlier one: the peer is preparing a handover.
         if body.is_empty() {
-            return self.start_translating(now);
+            return self.start_heartbeats(now);
         }
         let (Some(ours), Some((theirs, [flags, ..]))) =
             (self.greeting.key, body.split_first_chunk())
@@ -96,13 +96,13 @@ impl PathSelector {
             entry
                 .machine
                 .iter_mut()
-                .for_each(|machine| machine.stop_translating());
+                .for_each(|machine| machine.stop_heartbeats());
         }
         self.restart_probing(now);
     }
 
     /// Switches all tunnels to the heartbeats and MTU tests of Weave Net.
-    pub(super) fn start_translating(&mut self, now: Instant) {
+    pub(super) fn start_heartbeats(&mut self, now: Instant) {
         if self.is_translated() {
             return;
         }
@@ -113,7 +113,7 @@ impl PathSelector {
         for entry in &mut self.entries {
             if let Some(machine) = entry.machine.as_mut().filter(|_| entry.health.is_alive) {
                 // Only a reply through the tunnel has shown both directions.
-                machine.start_translating(was_native && entry.path.has_worked(), now);
+                machine.start_heartbeats(was_native && entry.path.has_worked(), now);
             }
         }
         self.restart_probing(now);

@@ -111,7 +111,7 @@ impl PathSelector {
         // peer.
         self.is_silent = !self.established && self.health().iter().any(|health| health.established);
         self.resume_faults(from, now);
-        self.start_translating(now);
+        self.start_heartbeats(now);
         self.say_hello(true);
 
         let best = choose_tunnel(&self.health())?;

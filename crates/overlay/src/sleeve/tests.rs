@@ -10,10 +10,10 @@ const HEARTBEAT: SpecialKind = SpecialKind::Heartbeat {
     connection_uid: UID,
 };
 
-fn translating(outbound: bool, now: Instant) -> Sleeve {
+fn with_heartbeats(outbound: bool, now: Instant) -> Sleeve {
     let mut sleeve = Sleeve::new(tunnel_config(PEER.parse().unwrap(), outbound, UID));
     sleeve.confirm();
-    sleeve.start_translating(false, now);
+    sleeve.start_heartbeats(false, now);
     sleeve
 }
 
@@ -46,7 +46,7 @@ fn overheads_are_those_of_the_vectors() {
 #[test]
 fn the_acceptor_learns_the_address_from_a_heartbeat_of_this_connection() {
     let now = base();
-    let mut sleeve = translating(false, now);
+    let mut sleeve = with_heartbeats(false, now);
     let foreign = SpecialKind::Heartbeat { connection_uid: 8 };
     assert_eq!(hear(&mut sleeve, PEER, foreign, now), []);
     assert!(!sleeve.can_send());
@@ -64,9 +64,9 @@ fn the_acceptor_learns_the_address_from_a_heartbeat_of_this_connection() {
 #[test]
 fn a_heartbeat_from_elsewhere_moves_the_tunnel_only_before_a_hello() {
     let now = base();
-    let mut sleeve = translating(true, now);
+    let mut sleeve = with_heartbeats(true, now);
     hear(&mut sleeve, "192.0.2.3:1", HEARTBEAT, now);
-    sleeve.stop_translating();
+    sleeve.stop_heartbeats();
     hear(&mut sleeve, "192.0.2.4:1", HEARTBEAT, now);
     assert_eq!(sleeve.remote_address(), "192.0.2.3:1".parse().ok());
 }
@@ -74,7 +74,7 @@ fn a_heartbeat_from_elsewhere_moves_the_tunnel_only_before_a_hello() {
 #[test]
 fn mtu_and_fragmentation_tests_are_acknowledged_before_and_after_a_hello() {
     let now = base();
-    let mut sleeve = translating(true, now);
+    let mut sleeve = with_heartbeats(true, now);
     for _ in 0..2 {
         let test = SpecialKind::MtuTest { frame_bytes: 1452 };
         assert_eq!(
@@ -85,14 +85,14 @@ fn mtu_and_fragmentation_tests_are_acknowledged_before_and_after_a_hello() {
             hear(&mut sleeve, PEER, SpecialKind::FragmentationTest, now)[0],
             control(TAG_FRAGMENTATION_RECEIVED, &[])
         );
-        sleeve.stop_translating();
+        sleeve.stop_heartbeats();
     }
 }
 
 #[test]
 fn a_silent_peer_is_asked_three_times_before_its_direction_counts_as_blocked() {
     let start = base();
-    let mut sleeve = translating(true, start);
+    let mut sleeve = with_heartbeats(true, start);
     hear(&mut sleeve, PEER, HEARTBEAT, start);
     let mut asked_millis = Vec::new();
     while !sleeve.is_deaf() {
@@ -115,7 +115,7 @@ fn a_silent_peer_is_asked_three_times_before_its_direction_counts_as_blocked() {
 
 #[test]
 fn consecutive_probes_differ_in_length_from_each_other_and_from_the_trials() {
-    let mut sleeve = translating(true, base());
+    let mut sleeve = with_heartbeats(true, base());
     for packet_bytes in [0, 400, 1400] {
         let probe = Probe::sized(Purpose::Sample, packet_bytes);
         let numbers = 0..u32::from(SMALL_PROBE_SIZES);
@@ -135,7 +135,7 @@ fn consecutive_probes_differ_in_length_from_each_other_and_from_the_trials() {
 #[test]
 fn used_up_counters_are_fatal() {
     let now = base();
-    let mut sleeve = translating(true, now);
+    let mut sleeve = with_heartbeats(true, now);
     sleeve.handle_event(SleeveEvent::CounterExhausted, now);
     sleeve.handle_event(SleeveEvent::CounterExhausted, now);
     let failed = SleeveOutput::Failed("datagram counter exhausted".to_owned());
