@@ -67,7 +67,7 @@ impl Step {
                         "write the settings to {settings}{}",
                         passphrase.unwrap_or_default()
                     ),
-                    "move those files aside".to_owned(),
+                    "move Weft's settings and passphrase files aside".to_owned(),
                 )
             }
             (Self::Units, _) => (describe_drop_ins(plan), "remove Weft's drop-ins".to_owned()),
