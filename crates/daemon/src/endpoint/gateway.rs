@@ -50,6 +50,31 @@ impl Endpoints {
 }
 
 impl Steps {
+    /// Returns those of the host's `addresses` through which the endpoints of a runtime route.
+    pub(super) async fn gateways_in_use(
+        &self,
+        addresses: &[Cidr],
+    ) -> Result<Vec<Cidr>, AddressError> {
+        if addresses.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let exposed = self.host.call(|host| Ok(host.exposed())).await?;
+        let mut gateways = Vec::new();
+        for holding in self.allocator.holdings().await?.unwrap_or_default() {
+            let record = self.records.get(&holding.id).await;
+            let own = IpFamilies::Ipv4.addresses(&holding.cidrs);
+            gateways
+                .extend(record.and_then(|record| Routing::new(&record, &own, &exposed).gateway));
+        }
+
+        let is_gateway = |cidr: &Cidr| {
+            cidr.ipv4()
+                .is_some_and(|cidr| gateways.contains(&cidr.address()))
+        };
+        Ok(addresses.iter().copied().filter(is_gateway).collect())
+    }
+
     /// Returns the routing of an endpoint, and warnings if it is incomplete. If this host is to be
     /// the gateway, the host is exposed in the endpoint's subnet, at the first free address in `order`.
     pub(super) async fn prepare_routing(

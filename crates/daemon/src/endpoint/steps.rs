@@ -162,7 +162,7 @@ impl Steps {
         let mut interface = None;
         match operation {
             Operation::Detach(sandbox, wanted) => unused = self.detach(id, sandbox, wanted).await?,
-            Operation::Hide(wanted) => unused = self.hide(id, wanted).await?,
+            Operation::Hide(wanted) => return self.hide(id, wanted).await,
             Operation::Delete => unused = self.delete(id).await?,
             Operation::Expire => unused = self.expire(id).await?,
             Operation::Release(address) => self.forget(id, *address).await?,

@@ -320,7 +320,12 @@ fn check_says_what_differs() {
         site.check(&other, &config, &added)
             .contains("does not exist")
     );
-    site.host.weft(&["hide"]).ok();
+
+    // The container's gateway remains unless it is named, even after `expose` has given out the same address.
+    assert_eq!(site.host.weft(&["expose"]).ok().trim_end(), "10.32.0.2");
+    assert_eq!(site.host.weft(&["hide"]).ok().trim_end(), "");
+    assert_eq!(site.check(&sandbox, &config, &added), "");
+    site.host.weft(&["hide", "10.32.0.2/12"]).ok();
     assert!(
         site.check(&sandbox, &config, &added)
             .contains("the gateway is missing")

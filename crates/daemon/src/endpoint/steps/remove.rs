@@ -3,11 +3,11 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use host::{EndpointId, TableEvent};
+use host::{EndpointId, Outcome, TableEvent};
 use ipam::{Delete, Free, Remember};
 use wire::{Cidr, Ipv4Cidr};
 
-use super::{Steps, forget_connections};
+use super::{Performed, Steps, forget_connections};
 use crate::endpoint::addresses::{AddressError, Wanted};
 use crate::endpoint::sandbox::OpenSandbox;
 use crate::host::{Host, HostError};
@@ -39,20 +39,43 @@ impl Steps {
         Ok(detached)
     }
 
-    /// Takes addresses off the bridge, and returns them to be released.
+    /// Takes addresses off the bridge, to be released. An address that containers route through is removed only if it
+    /// is named exactly. Otherwise it remains as their gateway, which admits no connections from other networks.
     pub(super) async fn hide(
         &self,
         id: &EndpointId,
         wanted: &[Wanted],
-    ) -> Result<Vec<Ipv4Cidr>, AddressError> {
-        let chosen = self.allocator.look_up(id, wanted).await?;
-        let hide = move |host: &mut Host| {
-            let addresses = chosen.as_deref().map_or_else(|| host.exposed(), widen);
-            addresses.iter().try_for_each(|cidr| host.hide(*cidr))?;
-            Ok(addresses)
+    ) -> Result<Performed, AddressError> {
+        let mut addresses = match self.allocator.look_up(id, wanted).await? {
+            Some(chosen) => widen(&chosen),
+            None => self.host.call(|host| Ok(host.exposed())).await?,
         };
-        let hidden = self.host.call(hide).await?;
-        Ok(hidden.into_iter().filter_map(Cidr::ipv4).collect())
+        let is_named = |cidr: &Cidr| {
+            cidr.ipv4()
+                .is_some_and(|cidr| wanted.contains(&Wanted::Exactly(cidr)))
+        };
+        let unnamed = Vec::from_iter(addresses.iter().copied().filter(|cidr| !is_named(cidr)));
+        let gateways = self.gateways_in_use(&unnamed).await?;
+        addresses.retain(|cidr| !gateways.contains(cidr));
+
+        let warn = |gateway| {
+            format!(
+                "{gateway} remains as the gateway of containers; 'weft hide {gateway}' removes it anyway"
+            )
+        };
+        let performed = Performed {
+            warnings: gateways.iter().map(warn).collect(),
+            ..Outcome::Ran(addresses.iter().copied().filter_map(Cidr::ipv4).collect()).into()
+        };
+
+        let hide = move |host: &mut Host| {
+            for gateway in gateways {
+                host.expose_as_gateway(gateway)?;
+            }
+            addresses.iter().try_for_each(|cidr| host.hide(*cidr))
+        };
+        self.host.call(hide).await?;
+        Ok(performed)
     }
 
     /// Deletes the interface, names and record of an endpoint that a runtime added, and returns the addresses that it had or
