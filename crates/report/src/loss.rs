@@ -2,6 +2,14 @@
 
 use api::ping::Loss;
 
+/// A tunnel gets a warning if it has lost one in so many probes.
+const PROBES_PER_NOTICEABLE_LOSS: u32 = 25;
+
+/// Returns whether a measurement shows enough loss for a warning.
+pub const fn is_noticeable(loss: &Loss) -> bool {
+    loss.probes_lost > 1 && loss.probes_lost >= loss.probes_sent / PROBES_PER_NOTICEABLE_LOSS
+}
+
 /// Returns the loss as `15%`. A loss that is not zero is never shown as `0%`.
 pub fn percent(loss: &Loss) -> String {
     let lost = u64::from(loss.probes_lost);

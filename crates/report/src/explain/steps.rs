@@ -10,11 +10,8 @@ use super::{
     LEAVES_SOURCE_HOST, Leg, Next, REPLY_AT_SOURCE_HOST, REPLY_LEAVES_DESTINATION,
     REPLY_LEAVES_DESTINATION_HOST, SOCKET, SOURCE, Track, first_point_of,
 };
-use crate::loss::counted;
+use crate::loss::{counted, is_noticeable};
 use crate::ping::millis;
-
-/// A tunnel gets a warning if it has lost one in so many probes.
-const PROBES_PER_NOTICEABLE_LOSS: u32 = 25;
 
 /// An observation, and a guess at its cause.
 type Finding = (String, Option<String>);
@@ -476,9 +473,7 @@ pub(super) fn loss(leg: &Leg) -> Option<String> {
             "path {path} is full, with a loss of {counted} and a queue of {queue}"
         ));
     }
-    let is_noticeable =
-        loss.probes_lost > 1 && loss.probes_lost >= loss.probes_sent / PROBES_PER_NOTICEABLE_LOSS;
-    is_noticeable.then(|| format!("tunnel {path} has a loss of {counted}"))
+    is_noticeable(loss).then(|| format!("tunnel {path} has a loss of {counted}"))
 }
 
 fn label(peer: &api::ping::Peer) -> &str {

@@ -113,10 +113,12 @@ fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
     let mut all = Vec::new();
     std::thread::scope(|scope| {
         let threads = checks.map(|check| scope.spawn(check));
-        let peer_checks = args
-            .peer
-            .as_ref()
-            .map(|host| peer::ports(client, setup, host));
+        let peer_checks = args.peer.as_ref().map(|host| {
+            let loss = scope.spawn(|| peer::loss(client, setup, host));
+            let mut checks = peer::ports(client, setup, host);
+            checks.extend(loss.join().ok().flatten());
+            checks
+        });
         all.extend(threads.map(|thread| {
             thread
                 .join()

@@ -148,6 +148,11 @@ fn loss_on_all_protocols_is_reported_and_a_relay_is_used() {
         let is_right = said.contains("The tunnel from a to b has a loss of ");
         is_right.then_some(()).ok_or(said)
     });
+    wait_for("doctor to measure the loss", || {
+        let said = hosts[0].weft(&["doctor", "--peer", "b"]).out;
+        let is_right = said.contains(" tunnel to b has a loss of ");
+        is_right.then_some(()).ok_or(said)
+    });
     let peer = hosts[1].peer_name();
     let sample = format!("weft_peer_loss_ratio{{peer=\"{peer}\"}} 0.");
     wait_for("the metrics to show the loss", || {

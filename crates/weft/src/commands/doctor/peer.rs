@@ -1,13 +1,15 @@
-//! `weft doctor --peer`: tries the ports of another host.
+//! `weft doctor --peer`: tries the ports of another host, and measures the loss of the tunnel to it.
 
 use std::io::{ErrorKind, Read as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpStream, ToSocketAddrs as _, UdpSocket};
 use std::time::Duration;
 
 use api::doctor::Check;
+use api::ping::{Ping, PingRequest};
 use api::v1::explain::{PORTS_ROUTE, Ports, PortsRequest};
 use report::doctor::finding;
 use report::health::Kind;
+use report::loss::{counted, is_noticeable};
 use wire::quote::printable;
 
 use super::setup::{Setup, check, skipped};
@@ -54,6 +56,37 @@ pub(super) fn ports(client: &Client, setup: &Setup, host: &str) -> Vec<Check> {
         });
         tcp.into_iter().chain(undecided).collect()
     })
+}
+
+/// Returns a finding if the tunnel to a connected peer loses packets. The daemon's own condition takes up to a minute
+/// to appear while there is little traffic, so this measures now.
+pub(super) fn loss(client: &Client, setup: &Setup, host: &str) -> Option<Check> {
+    let mut connections = setup.daemon.as_ref()?.status.connections.iter();
+    let has_address = |address: &str| {
+        let parsed = address.parse::<SocketAddr>();
+        address == host || parsed.is_ok_and(|address| address.ip().to_string() == host)
+    };
+    let connection = connections.find(|connection| {
+        let names = [&connection.nickname, &connection.name];
+        let is_named = names.iter().any(|name| name.as_deref() == Some(host));
+        connection.tunnel.is_some()
+            && (is_named || connection.address.as_deref().is_some_and(has_address))
+    })?;
+
+    let target = connection.name.clone()?;
+    let ping: Ping = client.post_json("/v1/ping", &PingRequest { target }).ok()?;
+    let tunnel = ping.tunnel.filter(|_| ping.relay.is_none())?;
+    let loss = tunnel
+        .loss
+        .filter(|loss| is_noticeable(loss) && !loss.is_full())?;
+
+    let evidence = format!(
+        "the {} tunnel to {} has a loss of {}",
+        tunnel.kind,
+        printable(host),
+        counted(&loss)
+    );
+    Some(check("peer", "", vec![finding(Kind::PacketLoss, evidence)]))
 }
 
 /// Returns the address of a peer that the daemon knows by this nickname, or else of a host name or address.
