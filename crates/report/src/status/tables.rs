@@ -159,13 +159,20 @@ pub fn dns(status: &Status, dns: &Dns, is_wide: bool) -> String {
         .map(|peer| (&peer.name, peer.nickname.as_str()))
         .collect();
     let domain = format!(".{}", dns.domain);
-    let id_chars = if is_wide { usize::MAX } else { names::ID_CHARS };
+    // Only a container's random ID can be shortened. Other owners, such as namespaces, may differ only at the end.
+    let owner = |id: &str| {
+        if is_wide || !id.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+            id.to_owned()
+        } else {
+            id.chars().take(names::ID_CHARS).collect()
+        }
+    };
 
     let rows = dns.entries.iter().map(|entry| {
         vec![
             names::without_domain(&entry.hostname, &domain).to_owned(),
             entry.address.clone(),
-            entry.container.chars().take(id_chars).collect(),
+            owner(&entry.container),
             label(
                 nicknames.get(&entry.peer_name).unwrap_or(&""),
                 &entry.peer_name,
