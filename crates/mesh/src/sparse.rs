@@ -236,12 +236,15 @@ impl SparseState {
                 until: until.or(Some(now + SHRINK_DELAY)),
             },
             _ if peers.len() <= FULL_MESH_MAX => Mode::Small,
+            // Many peers, but few are known to be members. The others may not have said so in the topology yet, so
+            // wait before deciding.
             Mode::Small => undecided,
             // The wait starts again while more members appear, or hosts keep joining.
             Mode::Undecided {
                 members: before, ..
             } if members > before || paused_until.is_some() => undecided,
             Mode::Undecided { until, .. } if now < until => self.mode,
+            // The wait is over, and too few peers are members (Weave Net peers never are). `Mixed` keeps a full mesh.
             Mode::Undecided { .. } | Mode::Mixed | Mode::Sparse { .. } => Mode::Mixed,
         };
 

@@ -446,7 +446,10 @@ fn key_in_project(zone: &Zone, key: &NameKey, project: &str) -> Option<NameKey> 
     is_project_name.then_some(in_project)
 }
 
-/// Returns the key that a name has in a project, if it has addresses there or they are expected back.
+/// Returns the key of `<name>.<project>`, which a client in that Compose project gets in preference to `<name>`.
+///
+/// Returns `None` unless it has addresses, or has had some and they may still arrive, as after a restart. A name also
+/// counts as known with `one`, `near` or `all` before it, the labels by which a client chooses among its addresses.
 fn preferred_key(zone: &Zone, key: &NameKey, project: &str) -> Option<NameKey> {
     let in_project = key.below(project.as_bytes())?;
     let below = in_project.as_bytes();

@@ -244,6 +244,7 @@ impl LossWatch {
         let tunnels = Vec::from_iter(usable.iter().filter(is_due).copied());
         let is_large = self.load.is_bulk(now);
         self.rounds = self.rounds.wrapping_add(1);
+        // A *reference* round sends small probes instead of large ones, so that the loss of both can be compared.
         let is_reference = is_large
             && self.investigation.is_some()
             && self.rounds.is_multiple_of(REFERENCE_ROUNDS);
@@ -262,6 +263,7 @@ impl LossWatch {
 
     /// Returns whether a tunnel keeps losing so much that a clean one should replace it.
     pub(crate) fn is_avoided(&self, tunnel: usize) -> bool {
+        // A fast datapath whose probes get no replies is judged by sleeve's measurements.
         self.meters[self.measured_tunnel(tunnel)].is_avoided()
     }
 
@@ -270,6 +272,7 @@ impl LossWatch {
         let meter = &self.meters[self.measured_tunnel(tunnel)];
         let is_good = match meter.quality() {
             PathQuality::Clean => meter.has_verdict(),
+            // It loses or queues packets only because this host sends as much as the path can carry.
             PathQuality::Full => is_active,
             PathQuality::Lossy => false,
         };

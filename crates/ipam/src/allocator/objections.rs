@@ -1,6 +1,9 @@
 //! Objections: a former owner's ring says that it still owns a range that we hold back. It gets the range back, because
 //! it never agreed, none of the range was used here, and it may have addresses in use there.
 //!
+//! We *hold back* a range that became ours in a way that other peers may not know of, such as `rmpeer`: we neither
+//! allocate nor donate from it. A peer *confirms* the change by sending a ring that assigns the range to us.
+//!
 //! The objector may know no better than we do what other peers use there: it may have run `rmpeer` too, or have donated
 //! a part since. If it has yielded meanwhile, it would use our donation at once. So the objection waits until all other
 //! awaited peers have confirmed, or until the objector insists. An objector that owns a range is awaited for that long.
@@ -29,8 +32,9 @@ struct Objection {
     /// Whether the objector owned nothing in our ring. It then gets the ranges as soon as they are no longer held
     /// back.
     stands: bool,
-    /// Whether the objector's entries are of generation 0, so that it may be a Weave Net peer. Such a peer closes a
-    /// link on which it receives our ring, so its objection arrives only seldom.
+    /// Whether the objector may be a Weave Net peer, because its entries for these ranges are of generation 0: their
+    /// versions are below 65,536, and only Weft skips that far ahead. Such a peer closes a link on which it receives
+    /// our ring, so its objection arrives only seldom.
     may_be_weave_net: bool,
     /// The consecutive rounds in which it was made and answered with our ring. If `may_be_weave_net`, all rounds since the
     /// first.

@@ -36,14 +36,18 @@ impl Ipam {
         rows
     }
 
-    /// Rows could not be written, and nothing behind them was polled. The shell keeps them and all later ones, and calls
-    /// [`Self::handle_rows_saved`] once it has written them all.
+    /// Handles a failed write of rows. The shell has not yet taken the outputs that were queued after those rows, so
+    /// they can be withdrawn: messages to peers are dropped, and answers that depend on the write become refusals.
+    ///
+    /// The shell keeps these rows and all later ones, and calls [`Self::handle_rows_saved`] once it has written them.
     pub fn handle_write_failure(&mut self, reason: &str, now: Instant) {
         if self.is_unsaved() {
             return;
         }
 
         self.event.write_failure = Some(reason.to_owned());
+        // `independent` has the requests whose answer holds without the write, such as lookups. `assigned` has those
+        // that got a new address, which is freed again if the request is refused.
         let Unpolled {
             independent,
             assigned,

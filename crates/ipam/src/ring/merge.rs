@@ -583,15 +583,21 @@ impl<'a, F: Fn(Range) -> bool> Walk<'a, F> {
         }
     }
 
-    /// Returns the wrapped part and the main part of an entry that begins at `token`. Either may be empty.
+    /// Returns the wrapped part and the main part of an entry that begins at `token`. Either may be empty. Only the
+    /// last entry of a ring wraps: it continues from the start of the allocation range to `end.tail`.
     const fn ranges(&self, token: u32, end: End) -> [Range; 2] {
         let start = self.ring.universe.start;
         [Range::new(start, end.tail), Range::new(token, end.head)]
     }
 }
 
-/// Returns the received entries, with the [`remains`] in either ring assigned to the peer that took them over. Borrowed
-/// if both rings have only the first generation.
+/// Returns the received entries, with the [`remains`] in either ring assigned to the peer that took them over.
+///
+/// Say A splits its range and keeps a later part, and B, which has not heard of that, removes A and takes the range
+/// over. B has no entry that replaces A's for the later part, so that part would remain A's.
+///
+/// A takeover raises the version to a later *generation* (a block of 65,536 versions). If all entries are in the first
+/// generation, there is nothing to reassign, and `theirs` is returned as it is.
 fn with_remains<'a>(theirs: &'a [Entry], ours: &[Entry]) -> Cow<'a, [Entry]> {
     let is_first_generation = |entry: &Entry| first_of_generation(entry.version) == 0;
     if theirs.iter().chain(ours).all(is_first_generation) {

@@ -58,9 +58,9 @@ pub(super) struct Check {
 pub(super) enum Answer {
     /// None has arrived. The holder may be dead, or run a release that ignores checks.
     Missing,
-    /// The holder has compared its age with the newcomer's, and keeps the name.
+    /// The holder is alive and keeps the name.
     Taken,
-    /// The holder has given the name up, or no peer has a route to it.
+    /// The holder has given the name up, or a peer on the way has no route to it.
     Free,
 }
 

@@ -161,9 +161,11 @@ impl Rotation<'_> {
 
         let neighbour = self.state.neighbours.entry(link).or_default();
         match message {
+            // A new process has taken over the neighbour's end in an upgrade or reload, and knows no reports.
             Message::Hello => {
                 neighbour.has_all_reports = false;
-                // The neighbour must supersede its predecessor's report, even if the rotation is over.
+                // Send it the report that its old process published, even if the rotation is over. It needs that
+                // report's version to replace it with a higher one.
                 neighbour
                     .unsent
                     .insert((source, self.links.ready(link).features.uid));

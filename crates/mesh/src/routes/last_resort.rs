@@ -19,7 +19,9 @@ pub struct LastResort {
     reached: BTreeMap<PeerName, bool>,
     /// Those of them that have none now.
     lost: BTreeSet<PeerName>,
-    /// Those whose only routes lead to or through a frozen neighbour, which accepts frames only as it did before.
+    /// The peers that still have ordinary routes, but only to or through a neighbour whose daemon is frozen. Such a
+    /// route reaches that neighbour through a relay that has not noticed yet. The frozen host cannot update its routes,
+    /// so it would not forward our frames if they came from that relay. They must keep using the direct link.
     behind_frozen: BTreeSet<PeerName>,
     /// `None` while both sets are empty.
     routes: Option<Routes>,
