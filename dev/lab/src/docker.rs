@@ -79,6 +79,11 @@ impl Engine {
         }
     }
 
+    /// Removes every container, as [`Dockerd::remove_containers`] does.
+    pub fn remove_containers(&self) {
+        self.process.remove_containers();
+    }
+
     /// Where clients find the proxy of the host's daemon.
     pub fn proxy_url(&self) -> String {
         format!(

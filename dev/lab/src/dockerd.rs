@@ -172,6 +172,15 @@ impl Dockerd {
         .map(drop)
     }
 
+    /// Removes every container. Do it while their network drivers' sockets exist, or the engine waits for each.
+    pub fn remove_containers(&self) {
+        let ids = output(self.client().args(["ps", "-aq"])).unwrap_or_default();
+        for id in ids.split_whitespace() {
+            // It may have ended by itself.
+            let _ = output(self.client().args(["rm", "-f", id]));
+        }
+    }
+
     /// Waits until it answers. The error has the last lines of its log.
     fn wait_ready(&mut self) -> Result<(), String> {
         let answer = try_for("an answer of the engine", LONG, || {
@@ -192,11 +201,7 @@ impl Dockerd {
 
 impl Drop for Dockerd {
     fn drop(&mut self) {
-        let ids = output(self.client().args(["ps", "-aq"])).unwrap_or_default();
-        for id in ids.split_whitespace() {
-            // It may have ended by itself.
-            let _ = output(self.client().args(["rm", "-f", id]));
-        }
+        self.remove_containers();
         self.stop();
 
         // The engine keeps network namespaces as mounts, which remain unless it has shut down cleanly.

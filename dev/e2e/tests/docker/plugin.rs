@@ -85,7 +85,8 @@ impl Place {
 
 impl Drop for Place {
     fn drop(&mut self) {
-        // The daemon has no time to do it.
+        self.engine.remove_containers();
+        // The daemon is killed, and so cannot remove them.
         lab::dockerd::remove_plugin_sockets(&self.driver);
     }
 }

@@ -87,9 +87,8 @@ impl Shell {
 
 impl Drop for Shell {
     fn drop(&mut self) {
-        // Docker would wait for the driver of each container once its socket is gone.
-        self.try_run("docker ps -aq | xargs -r docker rm -f");
-        // The daemon is killed, and so cannot remove it.
+        self.engine.remove_containers();
+        // The daemon is killed, and so cannot remove them.
         lab::dockerd::remove_plugin_sockets(&self.driver);
     }
 }
