@@ -8,6 +8,7 @@ use lab::polling::wait_until;
 use serde_json::{Value, json};
 
 use super::Place;
+use crate::endpoints::api::owners;
 
 const QUICK_STOP: [&str; 2] = ["--stop-timeout", "0"];
 
@@ -203,11 +204,12 @@ fn with_policy_an_address_is_reused_only_for_the_same_rules_and_the_gateway_stay
     assert_eq!(attached.trim(), "10.45.0.64");
 
     place.engine.docker(&["rm", "-f", "fixed"]);
+    // A gateway stays if an address of its subnet is still allocated, which it is for a moment after it has left `weft ps`.
     wait_until("the namespace to give its address up", || {
-        !host.weft(&["ps"]).ok().contains("10.45.0.64")
+        let owners = owners(&host);
+        !owners.iter().any(|owner| owner.starts_with("netns:"))
     });
     place.engine.docker(&["network", "rm", "app"]);
-    // If the network was created only a moment ago, the next pass removes its gateway.
     wait_until("the gateway to be removed", || {
         !exposed().contains("10.45.0.")
     });
