@@ -227,7 +227,7 @@ impl Host {
         output(self.command().args(arguments))
     }
 
-    /// `weft launch`, with the password in the environment, and with names that show which host it
+    /// `weft launch`, with the password in the environment or else `--no-encryption`, and with names that show which host it
     /// is: all hosts of a lab are one machine and would derive the same name from it.
     pub fn launch_command(&self, arguments: &[&str]) -> Command {
         let mut command = self.launcher();
@@ -241,8 +241,30 @@ impl Host {
             "--name",
             &self.peer_name(),
         ]);
-        command.args(arguments);
         command
+            .args(self.encryption_flag(arguments))
+            .args(arguments);
+        command
+    }
+
+    /// Returns `--no-encryption`, unless a daemon with these arguments may get a passphrase, or has the flag already.
+    pub fn encryption_flag(&self, arguments: &[&str]) -> Option<&'static str> {
+        let decides = |word: &str| {
+            let word = word.to_lowercase();
+            ["password", "config", "no-encryption"]
+                .iter()
+                .any(|part| word.contains(part))
+        };
+        let is_decided = self.password.borrow().is_some()
+            || arguments
+                .iter()
+                .any(|word| word.starts_with('-') && decides(word))
+            || self
+                .environment
+                .borrow()
+                .iter()
+                .any(|(name, _)| decides(name));
+        (!is_decided).then_some("--no-encryption")
     }
 
     /// Runs [`Host::launch_command`].

@@ -181,12 +181,13 @@ impl Mix {
             Peer::Weft(host, _) => {
                 let mut command = host.launcher();
                 command.env("WEFT_MAX_PROTOCOL_VERSION", &self.weft_speaks);
-                if let Some(password) = &self.weft_password {
-                    command.env("WEAVE_PASSWORD", password);
-                }
 
                 let name = peer_name(index + 1);
                 command.args(["launch", "--nickname", host.name(), "--name", &name]);
+                match &self.weft_password {
+                    Some(password) => command.env("WEAVE_PASSWORD", password),
+                    None => command.arg("--no-encryption"),
+                };
                 command.args(["--min-protocol-version", self.weft_speaks.as_str().min("2")]);
                 // The Weave Net peers of a mix allocate no addresses, so they would never agree on a ring.
                 command.arg("--ipalloc-range=");

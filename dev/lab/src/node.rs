@@ -171,9 +171,10 @@ impl Node {
     pub fn launch(&self, host: &Host, arguments: &[&str]) -> Outcome<()> {
         let nickname = host.name();
         let name = host.peer_name();
+        let encryption = host.encryption_flag(arguments).unwrap_or_default();
         let arguments = arguments.join(" ");
         let mut launch = self.command(&format!(
-            "weft launch --nickname {nickname} --name {name} {arguments}"
+            "weft launch --nickname {nickname} --name {name} {encryption} {arguments}"
         ));
         if let Some(password) = host.password() {
             launch.env("WEAVE_PASSWORD", password);

@@ -25,7 +25,7 @@ use crate::static_build::Profile;
 
 /// The manifests, and the options of `weft kube manifest` that make each.
 const MANIFESTS: [(&str, &[&str]); 2] = [
-    ("weft-kubernetes.yaml", &[]),
+    ("weft-kubernetes-unencrypted.yaml", &["--no-encryption"]),
     ("weft-kubernetes-encrypted.yaml", &["--secret", "weft"]),
 ];
 

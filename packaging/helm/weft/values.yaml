@@ -33,8 +33,9 @@ apiServer: ""
 
 encryption:
   # Encrypts traffic between nodes with the passphrase in the Secret "weft". Helm creates that Secret if it is missing,
-  # and never changes or deletes it.
-  enabled: false
+  # and never changes or deletes it. With false, any machine that reaches a node can join the pod network.
+  # The default is true, unless the cluster already runs Weft without encryption.
+  enabled: null
   # The name of your own Secret with the key "passphrase", in the DaemonSet's namespace. Naming one turns encryption on.
   # "helm template" and Argo CD need this.
   existingSecret: ""

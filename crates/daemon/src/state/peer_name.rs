@@ -18,7 +18,7 @@ use linux::system::peer_name::{
     ChosenName, MachineIdentity, PeerNameSources, StoredName, node_fingerprint,
 };
 use platform::random;
-use platform::store::{Store, StoreError};
+use platform::store::{Lock, Store, StoreError};
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
@@ -77,6 +77,17 @@ pub fn derive(config: &Config) -> anyhow::Result<PeerName> {
     };
     let sources = sources(config, store.as_ref())?;
     Ok(peer(sources.choose()?.name))
+}
+
+/// Returns whether this host is in no network yet: no daemon has started on its state, and none was imported from Weave Net.
+/// A start that fails early leaves a state file without a name.
+pub fn is_new_host(state_dir: &Path) -> bool {
+    if !crate::state::reset::has_state(state_dir) {
+        return true;
+    }
+    // The state cannot be read if a daemon has it open, or if it is damaged, which the start reports.
+    let has_no_name = |store: Store| matches!(store.get::<String>(PEER_NAME), Ok(None));
+    Lock::holder(state_dir).is_none() && Store::open(state_dir).is_ok_and(has_no_name)
 }
 
 /// Changes the name that this host derives from its machine's identity, because another machine derives the same.

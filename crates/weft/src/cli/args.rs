@@ -39,10 +39,10 @@ Addresses:
   10.32.1.5/24, ip:10.32.1.5/24    exactly this address";
 const LAUNCH_EXAMPLES: &str = "\
 Examples:
-  weft launch                        on the first host
-  weft launch first.example.com      on each other host; name any running peer
-  weft launch --password-file=key first.example.com
-  weft launch --resume               reconnect to the peers of the previous run
+  weft launch                              with the settings of 'weft init' or 'weft join'
+  weft launch --password-file=key          on the first host
+  weft launch --password-file=key host1    on each other host; name any running peer
+  weft launch --no-encryption host1        in a network without a passphrase
 
 Weave Net's other flags are accepted and ignored; its discovery flags cause a warning.";
 const UPGRADE: &str = "\
@@ -132,7 +132,7 @@ The plugins are a copy of this program, which 'weft upgrade' keeps current. An e
 10-weave.conflist is kept. The daemon need not be running.";
 const KUBE_EXAMPLES: &str = "\
 Examples:
-  weft kube manifest --image IMAGE | kubectl apply -f -
+  weft kube manifest --image IMAGE --secret weft | kubectl apply -f -
   kubectl -n kube-system get daemonset weave-net -o json |
     weft kube manifest --replace --image IMAGE | kubectl replace -f -";
 const POLICY_EXAMPLES: &str = "\

@@ -1,7 +1,8 @@
-//! Keeps the first daemon on a host of Weave Net from starting a second address ring.
+//! The checks of a host's first start: it must not open a network by accident, or start a second address ring beside Weave Net's.
 
 use anyhow::anyhow;
 use daemon::base::config::Config;
+use daemon::state::peer_name::is_new_host;
 use daemon::state::reset::has_state;
 
 use crate::base::argv0::CalledAs;
@@ -13,6 +14,21 @@ use crate::weave_net::{self, migration_hint};
 
 /// The exit status of `weave launch` when a daemon already runs.
 pub(super) const EXIT_RUNNING: u8 = 3;
+
+/// Fails if a new host would start without a passphrase, and the operator has not asked for that. Weave Net starts then, so
+/// `weave` does too.
+pub(super) fn refuse_open_network(program: CalledAs, config: &Config) -> Outcome {
+    let is_chosen = config.mesh.password.is_some() || config.mesh.no_encryption;
+    if is_chosen || program == CalledAs::Weave || !is_new_host(&config.host.state_dir) {
+        return Ok(());
+    }
+    Err(Failure::with_hint(
+        program,
+        "no passphrase is set, so any machine could join this network and read its traffic",
+        "run 'weft init' to start an encrypted network, or 'weft join' to join one, or give the passphrase with \
+         --password-file; for a network without a passphrase, use --no-encryption",
+    ))
+}
 
 /// Returns Weave Net's database, if this host has one that is current and no state of Weft's.
 pub(crate) fn find_database(config: &Config, given: &Given) -> Option<Found> {

@@ -124,6 +124,7 @@ pub(crate) fn launch(
     }
     old_unit::refuse_following_script(program)?;
     let inheritance = migrate(program, given, &mut config)?;
+    first_start::refuse_open_network(program, &config)?;
 
     let run_dir = run_dir();
     store::create_directory(&run_dir).map_err(anyhow::Error::from)?;
@@ -466,6 +467,11 @@ pub(crate) fn daemon(client: &Client, args: &DaemonArgs, given: &Given) -> Outco
     let password = take_password(program, &options)?;
     let config = options.config(password.as_ref())?;
     first_start::refuse_new_ring(program, &config, given)?;
+    // Under a supervisor, the launch has made this check, and only it knows whether it was called as `weave`.
+    let parent = std::os::unix::process::parent_id();
+    if Lock::holder_named(&run_dir(), SUPERVISOR_LOCK) != Some(parent) {
+        first_start::refuse_open_network(program, &config)?;
+    }
     super::start_at_boot::resume(&config);
     run_daemon(&options, config, None)
 }

@@ -27,6 +27,17 @@ fn a_mistake_names_its_cause_and_prints_no_manifest() {
         ("", String::new(), "use 'weft kube manifest'"),
         ("--image a", String::new(), "use 'weft kube manifest'"),
         ("manifst", String::new(), "manifest"),
+        ("manifest", String::new(), "add --secret weft"),
+        (
+            "manifest --secret a --no-encryption",
+            String::new(),
+            "either",
+        ),
+        (
+            "manifest --no-encryption",
+            daemon_set("CONN_LIMIT", "5"),
+            "only for a new cluster",
+        ),
         (
             "manifest --ipalloc-range 10.0.0.0",
             String::new(),
@@ -89,14 +100,16 @@ fn a_mistake_names_its_cause_and_prints_no_manifest() {
 
 #[test]
 fn input_selects_between_a_new_cluster_and_a_replacement() {
-    let kinds = |input: &str| {
-        kube("manifest", input)
+    let kinds = |arguments, input: &str| {
+        kube(arguments, input)
             .ok()
             .lines()
             .filter(|line| line.starts_with("kind:"))
             .count()
     };
-    assert_eq!([kinds(""), kinds(&daemon_set("CONN_LIMIT", "5"))], [6, 1]);
+    assert_eq!(kinds("manifest --secret weft", ""), 6);
+    assert_eq!(kinds("manifest --no-encryption", ""), 6);
+    assert_eq!(kinds("manifest", &daemon_set("CONN_LIMIT", "5")), 1);
 }
 
 #[test]

@@ -158,7 +158,7 @@ fn a_full_conntrack_table_is_named_until_its_limit_is_raised() {
     let limit = a.path("limit");
     std::fs::write(&limit, "50\n").expect("written");
     a.shell(&format!(
-        "unshare -m sh -ec 'mount --bind {} /proc/sys/net/netfilter/nf_conntrack_max; weft launch'",
+        "unshare -m sh -ec 'mount --bind {} /proc/sys/net/netfilter/nf_conntrack_max; weft launch --no-encryption'",
         limit.display()
     ))
     .ok();

@@ -43,7 +43,7 @@ fn a_process_number_from_another_pid_namespace_is_not_used() {
     shell.run(&format!(
         r#"unshare --pid --fork --mount-proc sh -ec "echo $(({pid} - 1)) >/proc/sys/kernel/ns_last_pid
             unshare --net sleep 600 & test \$! = {pid}
-            weft daemon --plugin-mesh-socket /run/docker/plugins/$DRIVER.sock" >daemon.log 2>&1 &"#
+            weft daemon --no-encryption --plugin-mesh-socket /run/docker/plugins/$DRIVER.sock" >daemon.log 2>&1 &"#
     ));
     shell.wait("docker network inspect -f '{{.Name}}' weave", "weave");
     shell.fails("weft attach web", "another PID namespace");

@@ -79,7 +79,7 @@ fn search_domains_are_kept_and_the_umask_does_not_matter() {
 fn a_noexec_state_directory_is_reported() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
-    let script = "mount -t tmpfs -o noexec,mode=700 none $WEFT_STATE_DIR; weft launch --docker-api /nonexistent";
+    let script = "mount -t tmpfs -o noexec,mode=700 none $WEFT_STATE_DIR; weft launch --no-encryption --docker-api /nonexistent";
     let launched = host.shell(&format!("unshare --mount sh -ec '{script}'"));
     assert!(launched.err.contains("mounted noexec"), "{launched:?}");
     lab::health_conditions::wait_trouble(&host, "wait-program-unusable");

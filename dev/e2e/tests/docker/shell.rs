@@ -12,7 +12,7 @@ use lab::polling::wait_for;
 ///
 /// * `px`: `docker` through the proxy;
 /// * `weave`: the binary under that name;
-/// * `launch`: `weft launch` with the driver;
+/// * `launch`: `weft launch` with the driver, and without encryption unless `WEAVE_PASSWORD` is set;
 /// * `network`: `docker network create` with the driver;
 /// * `addresses CONTAINER`: the addresses on its Weft interfaces.
 pub(crate) struct Shell {
@@ -48,7 +48,8 @@ impl Shell {
             r#"DIR={directory} DRIVER={driver}; cd $DIR
             px() {{ docker -H {proxy} "$@"; }}
             weave() {{ $DIR/weave "$@"; }}
-            launch() {{ weft launch --name {name} --plugin-mesh-socket /run/docker/plugins/$DRIVER.sock "$@"; }}
+            launch() {{ weft launch --name {name} --plugin-mesh-socket /run/docker/plugins/$DRIVER.sock \
+                $([ -n "${{WEAVE_PASSWORD-}}" ] || echo --no-encryption) "$@"; }}
             network() {{ timeout 60 docker network create -d $DRIVER --ipam-driver $DRIVER "$@"; }}
             addresses() {{ docker exec $1 ip -4 -o address | awk '$2 ~ /^ethwe/ {{ print $4 }}'; }}
             {script}"#

@@ -17,7 +17,10 @@ fn only_weave_opens_a_proxy_port_beside_an_engine_on_tcp() {
     let own = shell.host.address(0);
     let by_tcp =
         |script: &str| shell.run(&format!("export DOCKER_HOST=tcp://{own}:2375; {script}"));
-    for launch in ["weft launch", "weave launch --docker-api $DIR/docker.sock"] {
+    for launch in [
+        "weft launch --no-encryption",
+        "weave launch --docker-api $DIR/docker.sock",
+    ] {
         assert_eq!(
             by_tcp(&format!("{launch}; {PROXY_PORTS}; weft stop")),
             "",

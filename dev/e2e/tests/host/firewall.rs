@@ -282,7 +282,7 @@ fn common_hardening_rules_neither_block_dns_nor_cause_a_false_alarm() {
                 pkttype broadcast drop; pkttype host limit rate 500/second reject; counter; }
             chain early { type filter hook prerouting priority 0; meta nfproto ipv6 fib saddr . iif oif missing drop; }
             chain forward { type filter hook forward priority 0; fib daddr type broadcast drop; }; }'
-        weft launch --resolv-conf=/dev/null; weft attach --netns $A; weft expose",
+        weft launch --no-encryption --resolv-conf=/dev/null; weft attach --netns $A; weft expose",
     );
     site.wait(DIG);
     holds_for(Duration::from_secs(3), "a clean status", || {

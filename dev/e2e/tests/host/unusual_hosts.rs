@@ -71,7 +71,7 @@ fn launch_works_in_an_unprivileged_container_and_keeps_systemd_run_from_expandin
         printf '#!/bin/sh\necho "$@" >words; while [ "${{1#--}}" != "$1" ]; do shift; done; exec "$@"' | install /dev/stdin systemd-run
         unshare -Urnmpf --mount-proc sh -ec 'mount -t tmpfs none /run; mkdir -p /run/systemd/system; echo 1234 >id
             [ ! -e /etc/machine-id ] || mount --bind id /etc/machine-id; mount --bind class /sys/class; ip link set lo up
-            INVOCATION_ID= PATH=$PWD:$PATH {} launch --docker-api='
+            INVOCATION_ID= PATH=$PWD:$PATH {} launch --no-encryption --docker-api='
         cat words"#,
         weft.display()
     ));

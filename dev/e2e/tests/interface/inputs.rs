@@ -13,7 +13,8 @@ fn a_file_that_is_too_large_is_refused_with_its_name_and_the_limit() {
     std::fs::create_dir_all(root.join("etc")).expect("a directory");
     std::os::unix::fs::symlink("/dev/zero", root.join("etc/group")).expect("a link");
     let group = format!("--host-root {} --control-group staff", root.display());
-    let tls = "-H tcp://127.0.0.1:12375 --tls --tlscert /dev/zero --tlskey /dev/zero";
+    let tls =
+        "--no-encryption -H tcp://127.0.0.1:12375 --tls --tlscert /dev/zero --tlskey /dev/zero";
     for (flags, file, limit) in [
         ("--password-file /dev/zero", "/dev/zero", 64),
         ("--password-file - </dev/zero", "standard input", 64),

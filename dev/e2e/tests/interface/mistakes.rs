@@ -62,7 +62,7 @@ fn a_terminal_gets_tables_and_ping_takes_names() {
     let hosts = a.path("hosts");
     std::fs::write(&hosts, format!("{} other.test\n", b.address(0)))
         .expect("the directory is writable");
-    a.shell(&format!("unshare -m --propagation slave sh -ec 'mount --bind {} /etc/hosts; weft launch other.test'", hosts.display())).ok();
+    a.shell(&format!("unshare -m --propagation slave sh -ec 'mount --bind {} /etc/hosts; weft launch --no-encryption other.test'", hosts.display())).ok();
     a.wait_established(1);
     let db = lab.attached(&b, "db", &[]);
     db.weft("dns-add", &["-h", "db"]).ok();

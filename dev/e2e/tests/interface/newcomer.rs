@@ -169,6 +169,7 @@ fn a_slow_launch_reports_progress_and_fails_when_the_daemon_is_suspended() {
         &host,
         &[
             "launch",
+            "--no-encryption",
             "--name=::1",
             &format!("--resolv-conf={}", resolvers.display()),
         ],

@@ -9,12 +9,20 @@ use serde_json::{Value, json};
 
 pub(crate) const CHART: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../packaging/helm/weft");
 
-/// Runs `helm template` with values in YAML, and checks that Helm 3 and 4 agree. Without them, the test is skipped.
+/// Like [`template_exactly`], for a cluster without a passphrase unless the values say otherwise.
 fn template(namespace: &str, values: &str) -> Option<Answer> {
+    let flags = ["--set", "encryption.enabled=false"];
+    let is_chosen = values.contains("encryption:");
+    template_exactly(namespace, values, if is_chosen { &[] } else { &flags })
+}
+
+/// Runs `helm template` with values in YAML, and checks that Helm 3 and 4 agree. Without them, the test is skipped.
+fn template_exactly(namespace: &str, values: &str, flags: &[&str]) -> Option<Answer> {
     let [older, newer] = [HELM_3.require()?, HELM.require()?].map(|directory| {
         let mut helm = Command::new(directory.join("bin/helm"));
         helm.env_clear()
-            .args(["template", "weft", CHART, "-n", namespace, "-f", "-"]);
+            .args(["template", "weft", CHART, "-n", namespace, "-f", "-"])
+            .args(flags);
         call(&mut helm, values).expect("helm starts")
     });
 
@@ -76,6 +84,9 @@ fn the_chart_renders_the_objects_of_the_manifest() {
         };
         let mut weft = Command::new(built_weft());
         weft.env_clear().args(["kube", "manifest"]);
+        if !flags.contains("--secret") {
+            weft.arg("--no-encryption");
+        }
         let manifest = call(weft.args(flags.split_whitespace()), "").expect("weft starts");
         assert_eq!(objects(&rendered.ok()), objects(&manifest.ok()), "{flags}");
     }
@@ -207,6 +218,7 @@ fn a_mistake_names_its_value_and_renders_nothing() {
         ("net", "encryption: {enable: true}", "enable"),
         ("net", "encryption: {enabled: 'false'}", "enabled"),
         ("net", "encryption: {enabled: true}", "existingSecret"),
+        ("net", "encryption: {}", "encryption.enabled=false"),
         ("net", "ipRange: 10.0.0.0", "ipRange"),
         ("net", "ipRange: 10.256.0.0/16", "ipRange"),
         ("net", "ipRange: 10.33.0.0/12", "ipRange"),

@@ -119,7 +119,7 @@ impl Site {
             install.run(&self.cluster.control);
         } else {
             self.run(&format!(
-                "weft kube manifest --image $IMAGE | kubectl apply -f -; {ROLLOUT}"
+                "weft kube manifest --image $IMAGE --no-encryption | kubectl apply -f -; {ROLLOUT}"
             ));
         }
     }

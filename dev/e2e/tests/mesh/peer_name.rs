@@ -42,7 +42,7 @@ fn leave_weave_net_bridge(host: &Host, mac: &str) {
 fn the_name_stays_when_the_bridge_is_made_anew_or_gets_another_address() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
-    host.weft(&["launch"]).ok();
+    host.weft(&["launch", "--no-encryption"]).ok();
     let first = name(&host);
     let printed = || host.weft(&["daemon", "--print-peer-name"]).ok();
     assert_eq!(printed().trim_end(), first);
@@ -92,7 +92,7 @@ fn on_machine(host: &Host, script: &str) -> BTreeMap<String, String> {
     let prelude = r#"
         set -e
         machine() { mkdir -p "$ROOT/etc"; echo "$1" > "$ROOT/etc/machine-id"; }
-        up() { "$WEFT" launch --host-root "$ROOT" "$@"; "$WEFT" report -f '{{.Router.Name}}'; }
+        up() { "$WEFT" launch --no-encryption --host-root "$ROOT" "$@"; "$WEFT" report -f '{{.Router.Name}}'; }
         predict() { "$WEFT" daemon --host-root "$ROOT" --print-peer-name "$@"; }
         down() { "$WEFT" stop; ip link del weave; }
     "#;
@@ -187,7 +187,13 @@ fn a_copy_with_the_same_identity_harms_nobody_and_has_its_own_name_after_a_reset
         .unwrap();
     peer.launch(&[]);
     original
-        .weft(&["launch", "--name", &taken, &peer.address(0)])
+        .weft(&[
+            "launch",
+            "--no-encryption",
+            "--name",
+            &taken,
+            &peer.address(0),
+        ])
         .ok();
     peer.wait_established(1);
     original.weft(&["expose"]).ok();
@@ -232,7 +238,13 @@ fn a_copy_with_the_same_identity_harms_nobody_and_has_its_own_name_after_a_reset
 fn the_reset_of_a_copy_that_was_accepted_first_does_not_give_the_addresses_away() {
     let Some(lab) = Lab::plain() else { return };
     let [peer, original, copy] = lab.hosts(["peer", "original", "copy"]);
-    let launch = ["launch", "--name", "02:00:00:00:00:77", &peer.address(0)];
+    let launch = [
+        "launch",
+        "--no-encryption",
+        "--name",
+        "02:00:00:00:00:77",
+        &peer.address(0),
+    ];
     peer.launch(&[]);
     copy.weft(&launch).ok();
     copy.weft(&["expose"]).ok();
@@ -240,7 +252,7 @@ fn the_reset_of_a_copy_that_was_accepted_first_does_not_give_the_addresses_away(
     lab::health_conditions::wait_trouble(&original, "name-clash");
     let reset = copy.weft(&["reset"]);
     assert!(reset.err.contains("takes a new peer name"), "{reset:?}");
-    assert!(peer.status("ipam").contains(launch[2]));
+    assert!(peer.status("ipam").contains(launch[3]));
 
     original.weft(&["stop"]).ok();
     original.weft(&launch).ok();

@@ -130,7 +130,8 @@ fn launch_resolving(lab: &Lab, host: &Host, list: &str, arguments: &[&str]) -> A
     let mut command = resolving(lab, &host.namespace, list, &lab::host::built_weft_path());
     let environment = like.get_envs();
     command.envs(environment.filter_map(|(name, value)| Some((name, value?))));
-    Answer::new(&run(command.arg("launch").args(arguments)))
+    command.arg("launch").args(host.encryption_flag(arguments));
+    Answer::new(&run(command.args(arguments)))
 }
 
 #[test]

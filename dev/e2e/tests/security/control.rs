@@ -189,7 +189,7 @@ fn an_operator_is_answered_while_strangers_use_up_the_descriptors() {
     let mut command = hosts[0].namespace.command("sh");
     let environment = launcher.get_envs();
     command.envs(environment.filter_map(|(name, value)| Some((name, value?))));
-    let script = format!("ulimit -n {FEW} && exec \"$0\" launch");
+    let script = format!("ulimit -n {FEW} && exec \"$0\" launch --no-encryption");
     command.args(["-c", &script, &lab::host::built_weft_path()]);
     Answer::new(&run(&mut command)).ok();
     let target = format!("{}:6783", hosts[0].address(0));

@@ -44,20 +44,53 @@ fn a_host_that_had_a_passphrase_starts_without_one_only_on_request() {
     }
 
     // The flag is needed once.
-    for flags in [&["--no-encryption"][..], &[]] {
-        host.launch(flags);
+    for line in ["weft launch --no-encryption", "weft launch"] {
+        host.shell(line).ok();
         assert!(!is_encrypted(&host));
         host.weft(&["stop"]).ok();
     }
 }
 
+/// Checks that no way of starting a daemon without a passphrase works.
+fn assert_needs_a_choice(host: &Host, settings: &str) {
+    let of_the_unit = format!("daemon --config {settings}");
+    for line in [
+        "launch",
+        "launch --password=",
+        "launch --foreground",
+        &of_the_unit,
+    ] {
+        let answer = host.shell(&format!("timeout 60 weft {line}"));
+        let is_explained =
+            answer.err.contains("'weft init'") && answer.err.contains("--no-encryption");
+        assert!(answer.code == 1 && is_explained, "{line}: {answer:?}");
+        assert_eq!(host.daemon_pid(), None);
+    }
+}
+
 #[test]
 #[ignore = "needs root"]
-fn a_passphrase_that_did_not_arrive_gets_a_warning_that_names_its_source() {
+fn only_a_host_that_ran_without_a_passphrase_starts_without_one_and_is_warned() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
     let settings = host.path("empty.toml").display().to_string();
     std::fs::write(&settings, "").expect("written");
+    assert_needs_a_choice(&host, &settings);
+    assert!(!host.path("state/weft.redb").exists());
+
+    // A start that fails is no choice, and a reset forgets the choice.
+    let failed = host.shell(&format!(
+        "WEFT_PASSWORD={STRONG} weft launch --host 192.0.2.1"
+    ));
+    assert!(
+        failed.code == 1 && host.path("state/weft.redb").exists(),
+        "{failed:?}"
+    );
+    assert_needs_a_choice(&host, &settings);
+    host.shell("weft launch --no-encryption; weft reset").ok();
+    assert_needs_a_choice(&host, &settings);
+
+    host.shell("weft launch --no-encryption; weft stop").ok();
     let lacking = format!("WARNING: {settings} has no password-file, so traffic is not encrypted");
     for (line, expected) in [
         (

@@ -59,6 +59,7 @@ start() { # kind, host, number, peers
 	name=00:00:00:00:00:0$number
 	if [ "$kind" = weft ]; then
 		set_tripwire "$host"
+		[ -n "$WEAVE_PASSWORD" ] || set -- --no-encryption "$@"
 		weft "$host" launch --nickname "$host" --name $name "$@" >"$HERE/said" 2>&1 || fail "launch: $(cat "$HERE/said")"
 		weft "$host" attach "10.32.0.$number/24" --netns "in-$host" >"$HERE/said" 2>&1 || fail "attach: $(cat "$HERE/said")"
 		return

@@ -22,7 +22,7 @@ const TRIAL: &str = r#"
     echo '127.0.0.9 peer' >/etc/hosts
     files >/tmp/before
     dpkg -i /tmp/weft.deb
-    weft launch --ipalloc-init consensus=1 peer:1
+    weft launch --no-encryption --ipalloc-init consensus=1 peer:1
     weft status connections | grep 127.0.0.9
     weft expose
     dpkg -i /tmp/weft.deb

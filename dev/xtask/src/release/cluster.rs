@@ -58,7 +58,7 @@ fn on_testbed(testbed: &Testbed, bundles: &[PathBuf], files: &Path, helm: &Path)
         .iter()
         .try_for_each(|node| node.try_run(&format!("rm {file}")).map(drop))?;
 
-    let chart = "helm install weft weft-*.tgz -n kube-system --set encryption.enabled=true --wait";
+    let chart = "helm install weft weft-*.tgz -n kube-system --wait";
     install_by(control, files, "the chart", chart)?;
     control.try_run(&format!(
         "helm upgrade weft {files:?}/weft-*.tgz -n kube-system --reuse-values --set remove=true --wait

@@ -45,7 +45,7 @@ fn a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides() {
     machine.run("! systemctl is-active weft && test -s /usr/share/man/man1/weft-takeover.1.gz");
     machine.run("! systemctl start weft");
     // Without a passphrase there is the fast datapath.
-    machine.run("install -D /dev/null /etc/weft/weft.toml; systemctl start weft; weft status | grep udp=6783,6784; weft expose");
+    machine.run("echo no-encryption = true | install -D /dev/stdin /etc/weft/weft.toml; systemctl start weft; weft status | grep udp=6783,6784; weft expose");
     // NetworkManager was running before the package brought its configuration.
     machine.wait("nmcli -t -f device,state device | grep -x weave:unmanaged");
     machine.run("systemctl stop NetworkManager");
@@ -91,7 +91,7 @@ fn firewalld_and_ufw_pass_container_traffic_also_after_a_reload() {
     start_docker(&machine);
     let peer = "nsenter --net=/run/netns/peer env WEFT_STATE_DIR=/run/peer WEFT_RUN_DIR=/run/peer-run weft";
     machine.run(&format!(
-        "dpkg -i *.deb; install -D /dev/null /etc/weft/weft.toml; systemctl start weft
+        "dpkg -i *.deb; echo no-encryption = true | install -D /dev/stdin /etc/weft/weft.toml; systemctl start weft
         docker $(weft config) run -d --name web {IMAGE} sleep 100000
         ip netns add peer; ip netns add db; ip link add lan up type veth peer name lan netns peer
         ip address add 192.0.2.1/24 dev lan; ip -n peer address add 192.0.2.2/24 dev lan
@@ -107,7 +107,9 @@ fn firewalld_and_ufw_pass_container_traffic_also_after_a_reload() {
         ),
         ("ufw", "ufw --force enable", "ufw reload", "ufw disable"),
     ] {
-        machine.run(&format!("{start}; {peer} launch --docker-api= 192.0.2.1"));
+        machine.run(&format!(
+            "{start}; {peer} launch --no-encryption --docker-api= 192.0.2.1"
+        ));
         machine.wait(&format!("{peer} status | grep tcp-blocked"));
         let mut open_ports = guide.take_block(name);
         // A machine without IPv6 gets one rule fewer.

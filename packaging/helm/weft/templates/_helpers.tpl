@@ -2,9 +2,22 @@
 {{ .Values.namespaceOverride | default .Release.Namespace }}
 {{- end }}
 
-{{- /* The name of the Secret with the passphrase; empty without encryption. */}}
+{{- /*
+The name of the Secret with the passphrase; empty without encryption. If the values do not choose, a cluster that runs without
+encryption stays so, because its nodes would not connect to updated ones.
+*/}}
 {{- define "weft.secret" -}}
-{{ .Values.encryption.existingSecret | default (ternary "weft" "" .Values.encryption.enabled) }}
+{{- $isEnabled := .Values.encryption.enabled }}
+{{- if kindIs "invalid" $isEnabled }}
+  {{- $runsOpen := and (lookup "apps/v1" "DaemonSet" (include "weft.namespace" .) "weave-net") (not (include "weft.wasEncrypted" .)) }}
+  {{- $isEnabled = not (or $runsOpen (include "weft.hasNoEncryptionFlag" .)) }}
+{{- end }}
+{{- .Values.encryption.existingSecret | default (ternary "weft" "" $isEnabled) }}
+{{- end }}
+
+{{- /* Not empty if the daemon's flags have --no-encryption. */}}
+{{- define "weft.hasNoEncryptionFlag" -}}
+{{ if regexMatch "--no-encryption(=true)?(\\s|$)" (include "weft.flags" .) }}true{{ end }}
 {{- end }}
 
 {{- define "weft.image" -}}

@@ -51,7 +51,7 @@
   {{- fail "the daemon's flags must not give a passphrase: put it in a Secret, and name that in encryption.existingSecret" }}
 {{- end }}
 
-{{- if and (include "weft.secret" .) (regexMatch "--no-encryption(=true)?(\\s|$)" $flags) }}
+{{- if and (include "weft.secret" .) (include "weft.hasNoEncryptionFlag" .) }}
   {{- fail "these values turn encryption both on and off: remove --no-encryption from the daemon's flags" }}
 {{- end }}
 {{- if and .Values.ipRange (regexMatch "--?ipalloc-range" $flags) }}
@@ -75,7 +75,7 @@
   {{- end }}
 {{- end }}
 
-{{- if and (include "weft.wasEncrypted" .) (not (include "weft.secret" .)) (not (regexMatch "--no-encryption(=true)?(\\s|$)" $flags)) }}
+{{- if and (include "weft.wasEncrypted" .) (not (include "weft.secret" .)) (not (include "weft.hasNoEncryptionFlag" .)) }}
   {{- fail "this cluster encrypts its traffic, but these values do not: keep the previous values with --reset-then-reuse-values, set encryption.enabled=true, or add --no-encryption to extraArgs" }}
 {{- end }}
 

@@ -8,7 +8,7 @@ an upgrade, a rollback or an uninstall cannot undo a change of the passphrase.
 {{- if not $name }}
 {{- else if not (lookup "v1" "Namespace" "" "kube-system") }}
   {{- if not .Values.encryption.existingSecret }}
-    {{- fail "without access to the cluster, each rendering would generate another passphrase: create a Secret and name it in encryption.existingSecret, or use --dry-run=server" }}
+    {{- fail "without access to the cluster, each rendering would generate another passphrase: create a Secret with the key 'passphrase' and name it in encryption.existingSecret, or use --dry-run=server; for a cluster without a passphrase, set encryption.enabled=false" }}
   {{- end }}
 {{- else }}
   {{- $secret := lookup "v1" "Secret" $namespace $name }}

@@ -176,7 +176,7 @@ pub(crate) struct EncryptionFlags {
     #[arg(long, value_name = "PATH")]
     #[arg(add = Setting(Reload::Applies, Sharing::Local))]
     pub(crate) secondary_password_file: Option<String>,
-    /// Run without encryption, even if this host used a passphrase before.
+    /// Run without a passphrase, so that any machine can join; needed on a new host, and on one that had a passphrase.
     #[arg(long)]
     #[arg(add = Setting(Reload::Applies, Sharing::Local))]
     pub(crate) no_encryption: bool,

@@ -37,9 +37,12 @@ pub(crate) struct ManifestFlags {
     /// Container image of Weft [default: that of the live DaemonSet, or that of this release].
     #[arg(long)]
     pub(crate) image: Option<String>,
-    /// Encrypt traffic with the key `passphrase` of this Secret in kube-system [default: no encryption].
+    /// Encrypt traffic with the key `passphrase` of this Secret in kube-system.
     #[arg(long, value_name = "NAME")]
     pub(crate) secret: Option<String>,
+    /// Run without encryption; a new cluster needs either this or --secret.
+    #[arg(long)]
+    pub(crate) no_encryption: bool,
     /// Range of the pods' addresses [default: 10.32.0.0/12].
     #[arg(long, value_name = "CIDR")]
     pub(crate) ipalloc_range: Option<String>,

@@ -12,7 +12,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use serde_json::json;
 
 use super::settings::parse_daemon;
-use crate::base::error::Outcome;
+use crate::base::error::{Failure, Outcome};
 use crate::base::hints;
 use crate::cli::args::Verb;
 use crate::cli::args::kube::KubeArgs;
@@ -30,7 +30,16 @@ pub(super) fn print(client: &Client, args: &KubeArgs) -> Outcome {
     let options = options(args)?;
     let flags = &args.manifest;
     let objects = match read_input(flags.replace || flags.undo)? {
+        None if flags.secret.is_none() && !flags.no_encryption => {
+            return Err(encryption_not_chosen(client));
+        }
         None => manifest::fresh(&options),
+        Some(_) if flags.no_encryption => {
+            return Err(anyhow!(
+                "--no-encryption is only for a new cluster: without it, the DaemonSet in the input keeps its encryption as it is"
+            )
+            .into());
+        }
         Some(live) if flags.undo => {
             vec![manifest::undo(&live, &options).map_err(anyhow::Error::from)?]
         }
@@ -49,11 +58,26 @@ pub(super) fn print(client: &Client, args: &KubeArgs) -> Outcome {
     )
 }
 
+/// Returns the refusal of a manifest for a new cluster that says nothing about encryption. This command does not see the
+/// cluster, so a Secret that it generated would replace the passphrase whenever the manifest is printed and applied again.
+fn encryption_not_chosen(client: &Client) -> Failure {
+    Failure::with_hint(
+        client.program,
+        "no Secret with a passphrase is named, so any machine could join the pod network and read its traffic",
+        "create one with 'weft passphrase | kubectl -n kube-system create secret generic weft \
+         --from-file=passphrase=/dev/stdin', and add --secret weft; for a cluster without a passphrase, use --no-encryption",
+    )
+}
+
 fn options(args: &KubeArgs) -> anyhow::Result<Options> {
     let flags = &args.manifest;
     ensure!(
         !(flags.replace && flags.undo),
         "give either --replace or --undo"
+    );
+    ensure!(
+        !(flags.no_encryption && flags.secret.is_some()),
+        "give either --secret or --no-encryption"
     );
     ensure!(
         args.daemon.is_empty(),

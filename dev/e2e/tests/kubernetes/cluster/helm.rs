@@ -54,7 +54,7 @@ fn start_pod(lab: &Lab, cluster: &Cluster, node: &str) -> (Namespace, String) {
 fn make_mistakes(cluster: &Cluster) {
     cluster.control.run("weft passphrase | kubectl -n net create secret generic other --from-file=passphrase=/dev/stdin");
     for (flags, expected) in [
-        ("--reset-values", "--no-encryption"),
+        ("--set encryption.enabled=false", "--no-encryption"),
         ("--set encryption.existingSecret=typo", "net/typo"),
         (
             "--set encryption.existingSecret=other",

@@ -20,6 +20,8 @@ fn start(stack: Stack, heading: &str) -> Option<Rc<Site>> {
     let chart = crate::kubernetes::chart::CHART;
     let guide = Guide::new(include_str!("../../../../../docs/ipv6.md"));
     let commands = guide.only(|title| title == heading).take(heading);
+    // The IPv6-only cluster has a passphrase, so the other one tests the fast datapath.
+    let commands = commands.replace("--secret weft", "--no-encryption");
     site.run(&format!(
         "helm package {chart} --version 1.0.0 --app-version 1.0.0; CHART=weft-1.0.0.tgz PREFIX={IPV6_PREFIX}\n{commands}\n{ROLLOUT}"
     ));

@@ -94,7 +94,7 @@ impl Site {
         let annotations =
             json!({"kube-peers.weave.works/peers": json!({"Peers": entries}).to_string()});
         self.run(
-            "weft kube manifest | kubectl create -f -; kubectl -n kube-system delete daemonset weave-net",
+            "weft kube manifest --no-encryption | kubectl create -f -; kubectl -n kube-system delete daemonset weave-net",
         );
         let metadata =
             json!({"name": "weave-net", "namespace": "kube-system", "annotations": annotations});

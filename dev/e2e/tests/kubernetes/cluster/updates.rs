@@ -237,7 +237,7 @@ pub(super) fn make_mistakes_in_place(site: &Site) {
 /// Applies a manifest without the Secret. The new pods say why they refuse to start, and the old ones go on encrypting.
 pub(super) fn lose_the_secret(site: &Site) {
     site.workload();
-    site.run("weft kube manifest --image $IMAGE | kubectl replace -f -");
+    site.run("weft kube manifest --image $IMAGE --no-encryption | kubectl replace -f -");
     wait_logged(site, "the new pod has no passphrase");
 
     assert_eq!(count_ready_pods(site), 3);

@@ -49,7 +49,7 @@ fn podman_containers_and_the_names_on_the_host_survive_a_boot_and_a_restart() {
     machine.run(guide::steps(guide::section(PODMAN_GUIDE, "Join the shared network"))[0].command);
     assert_fails_at_once(&machine);
 
-    machine.run("install -D /dev/null /etc/weft/weft.toml; systemctl enable --now weft");
+    machine.run("echo no-encryption = true | install -D /dev/stdin /etc/weft/weft.toml; systemctl enable --now weft");
     machine.run("podman run -d --name web --restart always --network weave busybox httpd -f");
     // After a cut of power, the unit's new container needs the address of its old one.
     let at_boot = guide::section(PODMAN_GUIDE, "Start containers at boot");
