@@ -23,6 +23,12 @@ pub const HEALTH_LABEL: &str = "weft.dns.require-healthy";
 /// The proxy gives this label to a container with rules. Its value is the network mode that the user has asked for.
 pub const NETWORK_MODE_LABEL: &str = "weft.requested-network";
 
+/// Returns whether a label is one of Weft's that has nothing to do with network policy.
+pub fn is_known_label(name: &str) -> bool {
+    [HEALTH_LABEL, FOLLOWS_NAME_LABEL, NETWORK_MODE_LABEL].contains(&name)
+        || name.starts_with("weft.compose.")
+}
+
 /// A container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Container {
@@ -76,6 +82,8 @@ pub struct Container {
     pub is_hook: bool,
     /// When it was created, or the Unix epoch if the Engine does not say.
     pub created: Timestamp,
+    /// When it was last started, or the Unix epoch if the Engine does not say.
+    pub started: Timestamp,
     /// The ports that it or its image declares, such as `80/tcp`.
     pub exposed_ports: Vec<String>,
     /// `starting`, `healthy` or `unhealthy`, if it has a health check.
@@ -154,6 +162,7 @@ struct Described {
 struct State {
     running: bool,
     pid: u32,
+    started_at: String,
     health: Option<Health>,
 }
 
@@ -248,6 +257,7 @@ impl Container {
             is_hook: hook_service.is_some(),
             service: hook_service.or_else(|| Service::from_labels(&labels)),
             created: described.created.parse().unwrap_or_default(),
+            started: described.state.started_at.parse().unwrap_or_default(),
             exposed_ports,
             stop_signal: described.config.stop_signal.unwrap_or_default(),
             labels,

@@ -19,6 +19,8 @@ pub struct Network {
     pub internal: bool,
     /// The options of the network driver.
     pub options: Option<BTreeMap<String, String>>,
+    /// Its labels.
+    pub labels: Option<BTreeMap<String, String>>,
     /// The address configuration.
     #[serde(rename = "IPAM")]
     pub ipam: Ipam,
@@ -32,6 +34,8 @@ pub struct Network {
 pub struct Ipam {
     /// The IPAM driver.
     pub driver: String,
+    /// The options of the IPAM driver.
+    pub options: Option<BTreeMap<String, String>>,
     /// The subnets.
     pub config: Option<Vec<Pool>>,
 }

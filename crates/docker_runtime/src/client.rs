@@ -437,6 +437,11 @@ impl Docker {
         }
     }
 
+    /// Returns once the Engine has responded to a request.
+    pub(crate) async fn ping(&self) -> Result<(), DockerError> {
+        self.fetch(Method::GET, "/_ping").await.map(drop)
+    }
+
     /// Returns the ids of the running containers.
     pub(crate) async fn running(&self) -> Result<BTreeSet<String>, DockerError> {
         let listed: Vec<ListEntry> = self.list("containers/json").await?;

@@ -47,11 +47,6 @@ impl Guard {
         }
     }
 
-    /// Returns whether no project is listed, so that no container needs a check.
-    pub(crate) fn is_idle(&self) -> bool {
-        self.listing.is_empty()
-    }
-
     /// Fails with the reason if a container must not join a network that spans hosts.
     pub(crate) async fn check_join(&self, container: &ListEntry) -> Result<(), String> {
         let Some(labels) = &container.labels else {

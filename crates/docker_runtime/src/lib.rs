@@ -22,6 +22,7 @@ mod reconcile;
 mod reports;
 mod sandboxes;
 mod signals;
+mod unenforced;
 
 use std::sync::{Arc, OnceLock};
 
@@ -289,12 +290,7 @@ impl StatusSource for Services {
             .filter_map(TcpPorts::condition)
             .chain(self.findings.conditions())
             .chain(self.troubles.conditions())
-            .chain(
-                self.setup
-                    .iter()
-                    .flat_map(|setup| [&setup.ignored_options, &setup.network_conditions])
-                    .flat_map(|conditions| conditions.lock().clone()),
-            )
+            .chain(self.setup.iter().flat_map(|setup| setup.conditions()))
             .chain(
                 self.programs
                     .as_ref()

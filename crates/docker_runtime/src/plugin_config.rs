@@ -1,5 +1,6 @@
 //! The plugin's configuration: the drivers that Docker Engine can use.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use api::report::{Plugin as Shown, PluginConfig};
@@ -22,8 +23,8 @@ pub(crate) struct DriverSetup {
     pub(crate) range: Option<Ipv4Cidr>,
     /// The DNS domain, without the final dot; empty with `--no-dns`.
     pub(crate) domain: String,
-    /// One health condition for each network of another driver that has policy options, which have no effect there.
-    pub(crate) ignored_options: parking_lot::Mutex<Vec<report::health::Condition>>,
+    /// One health condition for each network that has policy options where they have no effect, by the network's id.
+    pub(crate) ignored_options: parking_lot::Mutex<BTreeMap<String, report::health::Condition>>,
     /// The health conditions of named networks that only Docker can show.
     pub(crate) network_conditions: parking_lot::Mutex<Vec<report::health::Condition>>,
 }
@@ -46,6 +47,13 @@ impl DriverSetup {
             .map(|socket| driver_of(socket))
             .chain(self.named_driver())
             .collect()
+    }
+
+    /// Returns the health conditions of Docker's networks.
+    pub(crate) fn conditions(&self) -> Vec<report::health::Condition> {
+        let mut conditions = Vec::from_iter(self.ignored_options.lock().values().cloned());
+        conditions.extend(self.network_conditions.lock().iter().cloned());
+        conditions
     }
 
     /// Returns the plugin's section of the status report.

@@ -1,13 +1,17 @@
 //! The options of network policy on Docker's containers: where they count, and what keeps them from working.
 
 use std::collections::BTreeMap;
-use std::net::{Ipv4Addr, SocketAddr};
+use std::net::SocketAddr;
 
 use daemon::runtime::{Confinement, WayOut};
-use docker::container::Container;
+use docker::container::{Container, HEALTH_LABEL, is_known_label};
+use docker::rewrite::Image;
 use parking_lot::Mutex;
 use platform::task;
-use policy::containers::{EGRESS, INGRESS, KEYS, Keys, OTHER_NETWORKS, UNBOUND, resembles_key};
+use policy::containers::{
+    EGRESS, INGRESS, KEYS, Keys, OTHER_NETWORKS, UNBOUND, has_rule_list, resembles_key,
+    resembles_label, select_keys,
+};
 use report::health::{Condition, Kind};
 use wire::quote::printable;
 
@@ -18,41 +22,78 @@ use crate::published_ports::ports_in_place_of_bridge;
 /// The size limit of a container's `resolv.conf`.
 const RESOLV_CONF_BYTES_MAX: usize = 64 << 10;
 
-/// Returns the labels of a container that are options of network policy.
-fn labels_of(container: &Container) -> Keys {
-    let labels = KEYS
-        .into_iter()
-        .filter_map(|key| Some((key, container.label(key)?)));
-    let given = labels.filter(|(_, value)| !value.is_empty());
-    given
-        .map(|(key, value)| (key.to_owned(), value.to_owned()))
-        .collect()
+/// Picks the options of network policy from labels. A label that is meant for Weft, but unknown, is an error.
+pub(crate) fn select_labels(mut labels: Keys) -> Result<Keys, String> {
+    labels.retain(|name, _| !is_known_label(name));
+    match labels.keys().find(|name| name.starts_with("weft.dns")) {
+        Some(name) => Err(format!(
+            "unknown label {}: write {HEALTH_LABEL}",
+            printable(name)
+        )),
+        None => select_keys(labels, true),
+    }
 }
 
-/// Returns the network policy settings for the interface that Weft attaches to a container. Labels count only if the
-/// proxy has created the container, because the proxy masks the policy labels of the image.
+/// Returns the labels of an existing container that ask something of network policy, or may be meant to. Of those of
+/// its image, only rules count, because an image must not weaken the policy. An empty label removes an image's rules.
+pub(crate) async fn labels_for_policy(
+    docker: &Docker,
+    image: &str,
+    labels: &Keys,
+) -> Result<Keys, DockerError> {
+    let mut labels = labels.clone();
+    labels.retain(|name, _| resembles_label(name) && !is_known_label(name));
+    if select_labels(labels.clone()).is_ok_and(|keys| keys.is_empty()) {
+        return Ok(Keys::new());
+    }
+
+    let image = find_image(docker, image).await?;
+    labels.retain(|name, value| match image.label(name) {
+        Some(_) if has_rule_list(name) => !value.is_empty(),
+        inherited => inherited != Some(value),
+    });
+    Ok(labels)
+}
+
+/// Returns the image of a container. One that has been removed has no labels.
+pub(crate) async fn find_image(docker: &Docker, id: &str) -> Result<Image, DockerError> {
+    match docker.describe_image(id).await {
+        Err(DockerError::NoSuchImage(_)) => Ok(Image::default()),
+        described => Ok(Image::parse(&described?)?),
+    }
+}
+
+/// Returns the network policy settings for the interface that Weft attaches to a container.
 pub(crate) async fn confinement(
     docker: &Docker,
     container: &Container,
 ) -> Result<Confinement, DockerError> {
-    let mut keys = labels_of(container);
-    keys.retain(|_, _| container.is_from_proxy);
+    let mut confinement = Confinement {
+        way_out: WayOut::OfRuntime,
+        ..Confinement::default()
+    };
+    if !container.is_from_proxy {
+        // Invalid labels are passed on, so that they fail an attachment and no other command.
+        let labels = labels_for_policy(docker, &container.image, &container.labels).await?;
+        confinement.keys = select_labels(labels.clone()).unwrap_or(labels);
+        return Ok(confinement);
+    }
+
+    // The proxy has checked the labels, and has masked those of the image with empty ones.
+    let keys = &mut confinement.keys;
+    keys.clone_from(&container.labels);
+    keys.retain(|key, value| KEYS.contains(&key.as_str()) && !value.is_empty());
 
     // The proxy of an earlier release did not mask the image's labels. An image must not weaken the policy, so these
     // keys are dropped if the image sets them.
     let weakening = [UNBOUND, OTHER_NETWORKS];
     if weakening.iter().any(|key| keys.contains_key(*key)) {
-        let image = docker::rewrite::Image::parse(&docker.describe_image(&container.image).await?)?;
+        let image = Image::parse(&docker.describe_image(&container.image).await?)?;
         let is_of_image = |key: &str| image.label(key).is_some_and(|value| !value.is_empty());
         keys.retain(|key, _| !weakening.contains(&key.as_str()) || !is_of_image(key));
     }
 
     let has_rules = keys.contains_key(INGRESS) || keys.contains_key(EGRESS);
-    let mut confinement = Confinement {
-        keys,
-        ports: Vec::new(),
-        way_out: WayOut::OfRuntime,
-    };
     if has_rules && container.has_left_docker_network() {
         confinement.way_out = WayOut::InPlaceOfRuntime;
         confinement.ports = ports_in_place_of_bridge(docker, container).await?;
@@ -60,13 +101,13 @@ pub(crate) async fn confinement(
     Ok(confinement)
 }
 
-/// The health conditions of the running containers, by their ids.
+/// The health conditions of the running containers whose DNS queries bypass their rules, by their ids.
 #[derive(Default)]
-pub(crate) struct Findings(Mutex<BTreeMap<String, Vec<Condition>>>);
+pub(crate) struct Findings(Mutex<BTreeMap<String, Condition>>);
 
 impl Findings {
     pub(crate) fn conditions(&self) -> Vec<Condition> {
-        self.0.lock().values().flatten().cloned().collect()
+        self.0.lock().values().cloned().collect()
     }
 
     pub(crate) fn forget(&self, id: &str) {
@@ -79,60 +120,28 @@ impl Findings {
         self.0.lock().retain(|id, _| is_running(id));
     }
 
-    /// Records the policy problems of a running container. `own` has its addresses on Weft's Docker networks,
-    /// and `dns_servers` those of Weft's DNS server.
+    /// Records whether a running container has rules that need Weft's DNS server, and uses none of `dns_servers`.
     pub(crate) async fn check(
         &self,
         container: &Container,
-        own: &[Ipv4Addr],
-        plugin: Option<&Plugin>,
+        plugin: &Plugin,
         dns_servers: &[SocketAddr],
     ) {
-        let name = printable(&container.name);
-        let mut found = Vec::new();
-        let ignored = |place: &str, keys: &Keys| {
-            let key = printable(keys.keys().next()?);
-            let what = format!("the container {name} has {key} as {place}");
-            Some(Condition::new(Kind::PolicyLabelIgnored, what).about(&name))
-        };
-
-        if !container.is_from_proxy {
-            let place = "a label, but the proxy has not attached it";
-            found.extend(ignored(place, &labels_of(container)));
-        }
-
-        let mut restricts_dns = false;
-        for endpoint in &container.endpoints {
+        let restricts_dns = container.endpoints.iter().any(|endpoint| {
             let mut keys = endpoint.options.clone().unwrap_or_default();
             keys.retain(|key, _| resembles_key(key));
-            let is_own = endpoint
-                .address
-                .parse()
-                .is_ok_and(|address| own.contains(&address));
-            let Some(plugin) = plugin.filter(|_| is_own) else {
-                found.extend(ignored("an option of a network that is not Weft's", &keys));
-                continue;
-            };
-
-            if let Err(loss) = plugin.check_own_rules(&container.id, endpoint) {
-                let what = format!("the container {name} {loss}");
-                found.push(Condition::new(Kind::PolicyRulesLost, what).about(&name));
-            }
-            restricts_dns |= plugin.needs_own_dns(&endpoint.network, keys);
+            plugin.needs_own_dns(&endpoint.network, keys)
+        });
+        if !restricts_dns || !uses_other_resolver(container, dns_servers).await {
+            return self.forget(&container.id);
         }
 
-        if restricts_dns && uses_other_resolver(container, dns_servers).await {
-            let what = format!(
-                "the container {name} has egress rules, but Docker sends its DNS queries to another server than Weft's"
-            );
-            found.push(Condition::new(Kind::PolicyBypassed, what).about(&name));
-        }
-
-        let mut all = self.0.lock();
-        all.remove(&container.id);
-        if !found.is_empty() {
-            all.insert(container.id.clone(), found);
-        }
+        let name = printable(&container.name);
+        let what = format!(
+            "the container {name} has egress rules, but Docker sends its DNS queries to another server than Weft's"
+        );
+        let condition = Condition::new(Kind::PolicyBypassed, what).about(&name);
+        self.0.lock().insert(container.id.clone(), condition);
     }
 }
 

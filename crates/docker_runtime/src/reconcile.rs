@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use daemon::runtime::{Daemon, Endpoints};
-use docker::container::{Container, HEALTH_LABEL};
+use docker::container::Container;
 use host::{DOCKER, LivenessEvent, PairUser};
 use linux::netns::Netns;
 use parking_lot::Mutex;
@@ -30,6 +30,7 @@ use crate::outage::{Consequence, Outage};
 use crate::process;
 use crate::projects::Projects;
 use crate::proxy::Proxy;
+use crate::unenforced::LateCheck;
 
 /// The interval between full reconciliations of all containers and networks.
 const PERIOD: Duration = Duration::from_secs(30);
@@ -54,6 +55,7 @@ pub(crate) struct Reconciler {
     endpoints: Endpoints,
     proxy: Option<Proxy>,
     plugin: Option<Arc<Plugin>>,
+    late_check: LateCheck,
     tasks: Tasks,
     /// The containers that are being reconciled, by id. The value is the cause of a further pass, if one is requested.
     passes: Mutex<BTreeMap<String, Option<Cause>>>,
@@ -87,7 +89,9 @@ impl Reconciler {
         (proxy, plugin): (Option<Proxy>, Option<Arc<Plugin>>),
         daemon: &Daemon,
     ) -> Self {
+        let troubles = Arc::clone(&containers.troubles);
         Self {
+            late_check: LateCheck::new(containers.docker.clone(), plugin.clone(), troubles),
             containers,
             projects,
             endpoints: daemon.endpoints.clone(),
@@ -415,7 +419,10 @@ impl Reconciler {
         self.record_own_rules(&container);
         self.projects.check_outdated(&container);
         let plugin = self.plugin.as_deref();
-        if container.pid.is_none() || self.projects.check_placement(&container, plugin).await? {
+        if container.pid.is_none()
+            || self.projects.check_placement(&container, plugin).await?
+            || self.late_check.check(&container).await?
+        {
             self.projects.forget(id, false);
             return Ok(None);
         }
@@ -443,16 +450,8 @@ impl Reconciler {
             return Ok(());
         };
 
-        let findings = &self.containers.findings;
         if container.shares_network() {
-            findings.check(&container, &[], None, &[]).await;
             return Ok(());
-        }
-        if has_started && container.requires_health() && container.is_healthy.is_none() {
-            tracing::warn!(
-                name = container.name,
-                "the label {HEALTH_LABEL} has no effect: the container has no health check"
-            );
         }
 
         if let Some(proxy) = &self.proxy {
@@ -471,16 +470,14 @@ impl Reconciler {
         // does not report the pair as new, although its addresses are not announced yet.
         let has_new_pair = has_named_pair || has_started && !pair_addresses.is_empty();
 
-        let dns = self.projects.daemon.dns.as_ref();
-        let dns_servers = dns.map_or_default(|dns| dns.addresses());
-        findings
-            .check(
-                &container,
-                &pair_addresses,
-                self.plugin.as_deref(),
-                &dns_servers,
-            )
-            .await;
+        if let Some(plugin) = &self.plugin {
+            let dns = self.projects.daemon.dns.as_ref();
+            let dns_servers = dns.map_or_default(|dns| dns.addresses());
+            self.containers
+                .findings
+                .check(&container, plugin, &dns_servers)
+                .await;
+        }
 
         let Some(pid) = process::visible_pid(&container).await else {
             return Ok(());

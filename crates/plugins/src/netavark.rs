@@ -10,7 +10,7 @@ use api::v1::endpoint::{
     AddRequest, Endpoint, HOST_GATEWAY, Id, NamedNetwork, PublishedPort, Route,
 };
 use host::ManagedId;
-use policy::containers::{Keys, resembles_key, select_network_keys};
+use policy::containers::{Keys, resembles_key, resembles_label, select_network_keys};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -48,6 +48,8 @@ struct Network {
     ipam_options: BTreeMap<String, String>,
     #[serde(deserialize_with = "or_default")]
     options: BTreeMap<String, String>,
+    #[serde(deserialize_with = "or_default")]
+    labels: BTreeMap<String, String>,
 }
 
 #[derive(Debug, Deserialize)]
@@ -216,7 +218,6 @@ impl Setup {
         }
 
         let mut options = Options::parse(&input.network)?;
-        // Podman passes on all that it does not know, also what is meant for other drivers.
         if let Some(value) = input.network_options.options.get(RESOLVER) {
             options.set(RESOLVER, value)?;
         }
@@ -310,11 +311,6 @@ impl Setup {
         let mut seen = BTreeSet::new();
         names.retain(|name| seen.insert(name.clone()));
         names
-    }
-
-    /// Returns what the user should know.
-    pub fn warning(&self) -> Option<String> {
-        container_options::warning(&self.input.network_options.options)
     }
 
     /// Returns the status block for the daemon's response.
@@ -416,6 +412,13 @@ impl Network {
 
 impl Options {
     fn parse(network: &Network) -> Result<Self, String> {
+        if let Some(label) = network.labels.keys().find(|name| resembles_label(name)) {
+            return Err(format!(
+                "the network's label {} would have no effect: create the network with -o in place of --label",
+                quoted(label)
+            ));
+        }
+
         let mut options = Self {
             mtu_bytes: None,
             metric: DEFAULT_METRIC,

@@ -83,6 +83,11 @@ impl MountPoint {
         })
     }
 
+    /// Returns whether this is the proxy's mount of the wait program. An image cannot ask for a bind mount.
+    pub fn is_wait_program(&self) -> bool {
+        self.kind == "bind" && self.destination == crate::DIRECTORY
+    }
+
     /// Returns whether this mounts a [resolver file](RESOLVER_FILE_PREFIX).
     pub fn is_resolver_file(&self) -> bool {
         let file_name = self.source.rsplit('/').next().unwrap_or_default();

@@ -182,6 +182,11 @@ impl Creation {
             .is_ok_and(|mode| mode == "none")
     }
 
+    /// Returns whether the request itself chooses addresses with `WEAVE_CIDR`.
+    pub fn chooses_addresses(&self) -> bool {
+        membership::addresses("", &self.variables, false).is_ok_and(|chosen| !chosen.is_empty())
+    }
+
     /// Returns the addresses that the container asks for; none is any address in the default subnet.
     pub fn addresses(
         &self,

@@ -60,6 +60,7 @@ impl Plugin {
     }
 
     async fn request_pool(&self, kind: Kind, request: &RequestPool) -> Answer {
+        request.refuse_options().map_err(CallError::Refused)?;
         if request.v6 {
             return Err(CallError::refused(
                 match self.endpoints.families().configured.prefix() {

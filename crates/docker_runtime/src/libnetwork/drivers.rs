@@ -88,7 +88,7 @@ pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, CallError> {
 
 impl Plugin {
     /// Handles a driver call (docs/protocol/docker.md D2).
-    pub(super) async fn call(self: &Arc<Self>, kind: Kind, call: &str, body: &[u8]) -> Answer {
+    pub(super) async fn call(&self, kind: Kind, call: &str, body: &[u8]) -> Answer {
         let (driver, method) = call.split_once('.').ok_or(CallError::Unknown)?;
         match (driver, method, kind) {
             ("Plugin", "Activate", Kind::Mesh | Kind::Named) => {
@@ -102,7 +102,7 @@ impl Plugin {
     }
 
     /// Handles a call to the network driver.
-    async fn network(self: &Arc<Self>, kind: Kind, method: &str, body: &[u8]) -> Answer {
+    async fn network(&self, kind: Kind, method: &str, body: &[u8]) -> Answer {
         match method {
             "GetCapabilities" => {
                 let scope = match kind {
@@ -151,15 +151,15 @@ impl Plugin {
         if kind == Kind::Named {
             self.check_pools(request.pools.as_deref().unwrap_or_default())?;
         }
-        let (is_multicast, unknown) = request.multicast().map_err(CallError::Refused)?;
+        let is_multicast = request.multicast().map_err(CallError::Refused)?;
         let keys = select_network_keys(request.driver_options()).map_err(CallError::Refused)?;
+        request
+            .refuse_unknown_options()
+            .map_err(CallError::Refused)?;
         self.endpoints
             .check_policy(&keys)
             .map_err(CallError::refused)?;
 
-        for option in unknown {
-            tracing::warn!(network = request.network, "unrecognized option {option:?}");
-        }
         let is_internal = request.is_internal();
         self.set_network_policy(
             &request.network,
@@ -234,8 +234,8 @@ impl Plugin {
             serde_json::from_slice(&described).map_err(|error| unknown(&error))?;
 
         let options = described.get("Options").and_then(Value::as_object);
-        let is_multicast = options.map_or(Ok((false, Vec::new())), multicast);
-        let (is_multicast, _) = is_multicast.map_err(CallError::Refused)?;
+        let is_multicast = options.map_or(Ok(false), multicast);
+        let is_multicast = is_multicast.map_err(CallError::Refused)?;
         self.record_network(network, is_multicast);
         Ok(is_multicast)
     }
@@ -246,9 +246,7 @@ impl Plugin {
         let network = self
             .network_policy(&request.network, !keys.is_empty())
             .await?;
-        if let Some(slip) = network.slip {
-            return Err(format!("the network must be created again: {slip}"));
-        }
+        network.check()?;
         keys.extend(network.keys);
         self.qualify_keys(&request.network, &mut keys);
 
@@ -340,7 +338,7 @@ impl Plugin {
     }
 
     /// Admits a starting container, and tells the Engine which interface, gateways and routes to give it.
-    async fn join(self: &Arc<Self>, request: EndpointRequest) -> Answer {
+    async fn join(&self, request: EndpointRequest) -> Answer {
         let endpoint = LibnetworkVeth::new(&request.endpoint).map_err(CallError::refused)?;
         let route = json!([{ "Destination": "224.0.0.0/4", "RouteType": 1, "NextHop": "" }]);
         let is_multicast = self.is_multicast(&request.network).await?;
@@ -350,12 +348,11 @@ impl Plugin {
 
         let joined = self.endpoints.join_pair(&endpoint, &request.sandbox).await;
         let (options, routing) = joined.map_err(CallError::refused)?;
-        self.enter_sandbox(&request)
-            .await
-            .map_err(CallError::Refused)?;
-        self.check_start(request, &options)
-            .await
-            .map_err(CallError::Refused)?;
+        let (entered, checked) = tokio::join!(
+            self.enter_sandbox(&request),
+            self.check_start(&request, &options)
+        );
+        entered.and(checked).map_err(CallError::Refused)?;
 
         // With a gateway, Docker Engine gives the container no second interface.
         Ok(json!({

@@ -9,10 +9,13 @@ use policy::containers::{Keys, resembles_key, select_keys};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use wire::Ipv4Cidr;
+use wire::quote::printable;
 
 use crate::plugin_config::MULTICAST;
 use crate::published_ports::published;
 
+/// The beginning of the names of Docker's own options.
+const DOCKER_PREFIX: &str = "com.docker.";
 /// The key of the driver options that the user gave.
 const GENERIC: &str = "com.docker.network.generic";
 /// The key of the ports that a container publishes.
@@ -56,9 +59,15 @@ pub(super) struct CreateEndpoint {
 }
 
 impl CreateEndpoint {
-    /// Returns the container's own options of network policy.
+    /// Returns the container's own options of network policy. Any other option of the user's is an error.
     pub(super) fn policy_keys(&self) -> Result<Keys, String> {
-        select_keys(self.options.iter().flatten().map(as_texts), false)
+        let keys = select_keys(self.options.iter().flatten().map(as_texts), false)?;
+        let names = self.options.iter().flat_map(Map::keys);
+        refuse_unknown(
+            names.filter(|name| !keys.contains_key(*name)),
+            "a container's driver options are its rules, such as weft.ingress",
+        )?;
+        Ok(keys)
     }
 
     /// Returns whether Docker's resolver forwards the container's queries to the host's servers, from outside the
@@ -70,6 +79,18 @@ impl CreateEndpoint {
         // Once another network publishes the container's ports, old Engines omit both the ports and the DNS servers. A
         // missing list of servers therefore means something only if the ports are present.
         option(PORT_MAP).is_some() && servers.is_none_or(Vec::is_empty)
+    }
+}
+
+/// Fails for the first of these options that is not Docker's own. `known` says which options there are.
+fn refuse_unknown(names: impl IntoIterator<Item: AsRef<str>>, known: &str) -> Result<(), String> {
+    let mut names = names.into_iter();
+    match names.find(|name| !name.as_ref().starts_with(DOCKER_PREFIX)) {
+        Some(name) => Err(format!(
+            "unknown option {}: remove it; {known}",
+            printable(name.as_ref())
+        )),
+        None => Ok(()),
     }
 }
 
@@ -134,6 +155,15 @@ pub(super) struct RequestPool {
     pub(super) pool: String,
     pub(super) sub_pool: String,
     pub(super) v6: bool,
+    options: Option<Map<String, Value>>,
+}
+
+impl RequestPool {
+    /// Fails if the user has given an `--ipam-opt`.
+    pub(super) fn refuse_options(&self) -> Result<(), String> {
+        let names = self.options.iter().flat_map(Map::keys);
+        refuse_unknown(names, "Weft's IPAM driver has no options")
+    }
 }
 
 /// A request to allocate or release an address of a pool.
@@ -182,22 +212,26 @@ impl CreateNetwork {
         given.is_some_and(|value| *value == true || value == "true")
     }
 
-    /// Returns whether the network is to have a multicast route, and the names of unknown options.
-    pub(super) fn multicast(&self) -> Result<(bool, Vec<String>), String> {
+    /// Fails for an option that is neither one of policy nor that of multicast.
+    pub(super) fn refuse_unknown_options(&self) -> Result<(), String> {
+        let names = self.driver_options().map(|(name, _)| name);
+        refuse_unknown(
+            names.filter(|name| name != MULTICAST && !resembles_key(name)),
+            &format!("a network's options are {MULTICAST} and its rules, such as weft.egress"),
+        )
+    }
+
+    /// Returns whether the network is to have a multicast route.
+    pub(super) fn multicast(&self) -> Result<bool, String> {
         let given = self.options.as_ref().and_then(|all| all.get(GENERIC));
-        match given.and_then(Value::as_object) {
-            Some(options) => multicast(options),
-            None => Ok((false, Vec::new())),
-        }
+        given
+            .and_then(Value::as_object)
+            .map_or(Ok(false), multicast)
     }
 }
 
-/// Parses driver options. Returns whether multicast is on, and the names of unknown options.
-pub(super) fn multicast(options: &Map<String, Value>) -> Result<(bool, Vec<String>), String> {
-    let unknown = options
-        .keys()
-        .filter(|name| *name != MULTICAST && !resembles_key(name));
-    let unknown = unknown.cloned().collect();
+/// Returns whether a network's driver options turn multicast on.
+pub(super) fn multicast(options: &Map<String, Value>) -> Result<bool, String> {
     let is_on = match options.get(MULTICAST) {
         None => false,
         Some(Value::Bool(is_on)) => *is_on,
@@ -215,7 +249,7 @@ pub(super) fn multicast(options: &Map<String, Value>) -> Result<(bool, Vec<Strin
             }
         }
     };
-    Ok((is_on, unknown))
+    Ok(is_on)
 }
 
 /// An address pool: a network's subnet, and the range within it from which addresses are allocated automatically.
@@ -258,6 +292,8 @@ impl Pool {
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn cidr(text: &str) -> Ipv4Cidr {
@@ -285,13 +321,13 @@ mod tests {
     fn the_multicast_option_is_parsed_and_an_invalid_value_refused() {
         let asked = |value: &str| {
             let text = format!(
-                r#"{{"NetworkID":"n","Options":{{"{GENERIC}":{{"{MULTICAST}":{value},"x":"y"}}}}}}"#
+                r#"{{"NetworkID":"n","Options":{{"{GENERIC}":{{"{MULTICAST}":{value}}}}}}}"#
             );
             let request: CreateNetwork = serde_json::from_str(&text).expect("a request");
             request.multicast()
         };
         for (value, expected) in [("\"\"", true), ("true", true), ("\"0\"", false)] {
-            assert_eq!(asked(value), Ok((expected, vec!["x".to_owned()])));
+            assert_eq!(asked(value), Ok(expected));
         }
         let error = asked("\"zz\"").expect_err("nonsense");
         assert_eq!(
@@ -299,6 +335,34 @@ mod tests {
             "unrecognized value \"zz\" for option works.weave.multicast"
         );
         let plain: CreateNetwork = serde_json::from_str(r#"{"NetworkID":"n"}"#).expect("a request");
-        assert_eq!(plain.multicast(), Ok((false, Vec::new())));
+        assert_eq!(plain.multicast(), Ok(false));
+    }
+
+    #[test]
+    fn an_unknown_option_is_refused_unless_it_is_dockers() {
+        for (name, is_accepted) in [
+            ("com.docker.network.driver.mtu", true),
+            ("works.weave.multicats", false),
+            ("encrypted", false),
+        ] {
+            let options = json!({ name: "1" });
+            let network = json!({"NetworkID": "n", "Options": {GENERIC: options}});
+            let other = json!({"EndpointID": "e", "Options": options});
+            let results = [
+                CreateNetwork::deserialize(&network)
+                    .unwrap()
+                    .refuse_unknown_options(),
+                CreateEndpoint::deserialize(&other)
+                    .unwrap()
+                    .policy_keys()
+                    .map(drop),
+                RequestPool::deserialize(&other).unwrap().refuse_options(),
+            ];
+            assert_eq!(
+                results.map(|result| result.is_ok()),
+                [is_accepted; 3],
+                "{name}"
+            );
+        }
     }
 }

@@ -6,12 +6,13 @@ use std::net::IpAddr;
 
 use docker::container::Endpoint;
 use docker::network::{GATEWAY_NETWORK, Network};
-use policy::containers::{Keys, resembles_key, select_network_keys};
+use policy::containers::{Keys, resembles_key, resembles_label, select_network_keys};
 use report::health::{Condition, Kind};
 use serde::{Deserialize, Serialize};
 use wire::quote::printable;
 
 use super::drivers::Plugin;
+use crate::client::DockerError;
 
 /// The name of the record that stores [`NetworkPolicies`].
 pub(super) const RECORD: &str = "docker_network_policies";
@@ -30,19 +31,64 @@ pub(super) struct NetworkPolicy {
     /// The policy options that apply to all containers of the network.
     pub(super) keys: Keys,
     pub(super) is_internal: bool,
-    /// Why the network's policy options are invalid. Such a network exists only if an earlier release accepted them.
+    /// Why the network's policy options are invalid or misplaced. Docker shows a driver only some of them when it
+    /// creates the network.
     pub(super) slip: Option<String>,
 }
 
 impl NetworkPolicy {
-    fn of(network: &Network) -> Self {
+    pub(super) fn of(network: &Network) -> Self {
         let keys = select_network_keys(network.options.clone().unwrap_or_default());
+        let misplaced = || {
+            let place = find_misplaced(network)?;
+            Some(format!(
+                "{place} would have no effect: give rules with -o, or in Compose as driver_opts"
+            ))
+        };
         Self {
-            slip: keys.as_ref().err().cloned(),
+            slip: keys.as_ref().err().cloned().or_else(misplaced),
             keys: keys.unwrap_or_default(),
             is_internal: network.internal,
         }
     }
+
+    /// Fails if no container may start on the network.
+    pub(super) fn check(&self) -> Result<(), String> {
+        match &self.slip {
+            Some(slip) => Err(format!("the network must be created again: {slip}")),
+            None => Ok(()),
+        }
+    }
+}
+
+/// Names a label or an IPAM option of a network that is meant as an option of policy.
+fn find_misplaced(network: &Network) -> Option<String> {
+    let find = |place: &str, all: Option<&Keys>| {
+        let name = all?.keys().find(|name| resembles_label(name))?;
+        Some(format!("the {place} {}", printable(name)))
+    };
+    find("label", network.labels.as_ref())
+        .or_else(|| find("IPAM option", network.ipam.options.as_ref()))
+}
+
+/// Returns the condition of a network whose policy options have no effect. `is_own` says that its driver is Weft's.
+fn find_ignored(network: &Network, is_own: bool) -> Option<Condition> {
+    // A network with the driver `null` is only a template (`--config-only`) for other networks.
+    if network.driver == "null" {
+        return None;
+    }
+
+    let mut options = network.options.iter().flat_map(Keys::keys);
+    let place = match options.find(|name| !is_own && resembles_label(name)) {
+        Some(name) => format!(
+            "the option {}, but its driver is not Weft's",
+            printable(name)
+        ),
+        None => find_misplaced(network)?,
+    };
+    let name = printable(&network.name);
+    let what = format!("the network {name} has {place}");
+    Some(Condition::new(Kind::PolicyLabelIgnored, what).about(&name))
 }
 
 impl Plugin {
@@ -83,8 +129,9 @@ impl Plugin {
     /// Returns whether an endpoint with these options must use Weft's DNS server. That is so if its enforced rules restrict DNS
     /// queries, which another server would not enforce.
     pub(crate) fn needs_own_dns(&self, network: &str, mut keys: Keys) -> bool {
-        let recorded = self.policies.lock().networks.get(network).cloned();
-        let network = recorded.unwrap_or_default();
+        let Some(network) = self.policies.lock().networks.get(network).cloned() else {
+            return false;
+        };
         keys.extend(network.keys);
 
         let options = self.endpoints.check_policy(&keys);
@@ -108,8 +155,22 @@ impl Plugin {
             .check(container_id, &endpoint.network_name, &options)
     }
 
-    /// Records the policies of Weft's networks among `networks`, and reports policy options on networks of other
-    /// drivers.
+    /// Returns whether the network with this id has one of Weft's drivers.
+    pub(crate) async fn is_own_network(&self, network: &str) -> Result<bool, DockerError> {
+        if self.policies.lock().networks.contains_key(network) {
+            return Ok(true);
+        }
+        let described = self.setup.docker.network(network).await?;
+        Ok(self.setup.drivers().contains(&described.driver))
+    }
+
+    /// Returns what the network with this id has in place of rules that take effect.
+    pub(crate) fn ignored_option(&self, network: &str) -> Option<String> {
+        let ignored = self.setup.ignored_options.lock();
+        Some(ignored.get(network)?.evidence.clone())
+    }
+
+    /// Records the policies of Weft's networks among `networks`, and reports policy options that have no effect.
     pub(super) fn note_policies(&self, networks: &[Network]) {
         let drivers = self.setup.drivers();
         let (own, foreign): (Vec<_>, Vec<_>) = networks
@@ -129,22 +190,9 @@ impl Plugin {
                 gateway.and_then(|network| network.default_port_address());
         });
 
-        // A network with the driver `null` is only a template (`--config-only`) for other networks.
-        let usable = foreign
-            .into_iter()
-            .filter(|network| network.driver != "null");
-        let ignored = usable.filter_map(|network| {
-            let key = network
-                .options
-                .as_ref()?
-                .keys()
-                .find(|name| resembles_key(name))?;
-            let name = printable(&network.name);
-            let what = format!(
-                "the network {name} has the option {}, but its driver is not Weft's",
-                printable(key)
-            );
-            Some(Condition::new(Kind::PolicyLabelIgnored, what).about(&name))
+        let ignored = networks.iter().filter_map(|network| {
+            let condition = find_ignored(network, drivers.contains(&network.driver))?;
+            Some((network.id.clone(), condition))
         });
         *self.setup.ignored_options.lock() = ignored.collect();
     }

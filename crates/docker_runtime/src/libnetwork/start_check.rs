@@ -1,173 +1,160 @@
-//! Refuses to start a container whose policy rules would not be enforced: because they are given as labels, because
-//! Docker has dropped them, or because the container has a second network. It also asks the guard of Compose
+//! Refuses to start a container whose policy rules would not be enforced: because it or its network has them as
+//! labels, because Docker has dropped them, or because the container has a second network. It also asks the guard of Compose
 //! projects.
 //!
 //! Docker Engine tells a driver neither a container's labels nor its other networks, and an inspection of the
 //! container blocks until its start is complete. This module therefore reads the list of the network's members and the
 //! list of all containers, which do not block.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use daemon::runtime::OwnNames;
+use docker::compose::mounts::MountPoint;
 use docker::compose::{LISTED_LABEL, Service};
 use docker::container::HEALTH_LABEL;
-use docker::network::Member;
-use docker::rewrite::Image;
+use docker::network::{Member, Network};
 use host::PairUser;
 use policy::Direction;
-use policy::containers::{
-    EGRESS, INGRESS, Options, resembles_key, second_network_refusal, select_keys,
-};
+use policy::containers::{EGRESS, INGRESS, Options, second_network_refusal};
+use report::health::advice::Advice;
 use report::health::{Condition, Kind};
 use wire::Cidr;
 use wire::quote::printable;
 
 use super::drivers::Plugin;
 use super::messages::EndpointRequest;
+use super::network_policies::NetworkPolicy;
 use crate::client::{DockerError, ListEntry};
+use crate::policy_options::{labels_for_policy, select_labels};
 
-/// How long the check waits for an Engine that has not served Weft yet. At boot, the Engine serves no requests until
-/// its containers run. After this timeout the container starts unchecked, and network policy treats a second network
-/// as if it had been connected later.
-const BOOT_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the check waits for a sign of life from an Engine that has not served Weft yet. At boot, the Engine serves
+/// no requests until its containers run. They then start unchecked, and reconciliation checks them afterwards.
+const BOOT_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// A container that is joining one of Weft's networks.
+struct Joining {
+    network: Network,
+    member: Member,
+    container: ListEntry,
+}
 
 impl Plugin {
     /// Checks a joining container, whose interface has these options, and records its name.
     pub(super) async fn check_start(
-        self: &Arc<Self>,
-        request: EndpointRequest,
+        &self,
+        request: &EndpointRequest,
         options: &Options,
     ) -> Result<(), String> {
-        self.check_service(&request).await?;
-        if !self.endpoints.has_admission() || self.setup.options.is_managed {
-            return Ok(());
-        }
-        if !self.endpoints.enforces_policy() {
-            let plugin = Arc::clone(self);
-            self.tasks.detach("Docker endpoint", async move {
-                if let Err(error) = plugin.name_pair(&request).await {
-                    tracing::debug!(%error, "cannot inspect the network");
-                }
-            });
+        if !self.can_ask_engine().await {
             return Ok(());
         }
 
-        let search = self.find_refusal(&request, options);
-        let is_serving = self.is_engine_serving.load(Ordering::Relaxed);
-        let found = if is_serving {
-            search.await
-        } else {
-            tokio::time::timeout(BOOT_TIMEOUT, search)
-                .await
-                .unwrap_or(Ok(None))
-        };
-
-        match found {
+        match self.find_refusal(request, options).await {
             Ok(refusal) => refusal.map_or(Ok(()), Err),
-            Err(error) if is_serving && forbids_other_drivers(options) => Err(format!(
+            Err(error) if forbids_other_drivers(options) => Err(format!(
                 "cannot check the container's other networks: {error}"
             )),
             Err(error) => {
-                tracing::debug!(%error, "cannot check a starting container");
+                tracing::warn!(%error, "cannot check a container before its start");
                 Ok(())
             }
         }
     }
 
-    /// Fails if the guard refuses a joining container. One that cannot be found starts unchecked, and
-    /// reconciliation stops it if it belongs on another host.
-    async fn check_service(&self, request: &EndpointRequest) -> Result<(), String> {
-        if self.guard.is_idle() || self.setup.options.is_managed {
-            return Ok(());
+    async fn can_ask_engine(&self) -> bool {
+        if self.setup.options.is_managed {
+            return false;
         }
-
-        let search = async {
-            match self.name_pair(request).await? {
-                Some((_, member)) => self.setup.docker.find_by_name(&member.name).await,
-                None => Ok(None),
-            }
-        };
-        let found = if self.is_engine_serving.load(Ordering::Relaxed) {
-            search.await
-        } else {
-            tokio::time::timeout(BOOT_TIMEOUT, search)
-                .await
-                .unwrap_or(Ok(None))
-        };
-
-        match found {
-            Ok(Some(container)) => self.guard.check_join(&container).await,
-            Ok(None) => Ok(()),
-            Err(error) => {
-                tracing::warn!(%error, "cannot check the Compose service of a starting container");
-                Ok(())
-            }
+        if self.is_engine_serving.load(Ordering::Relaxed) {
+            return true;
         }
+        let ping = tokio::time::timeout(BOOT_TIMEOUT, self.setup.docker.ping());
+        matches!(ping.await, Ok(Ok(())))
     }
 
-    /// Records the name of a joining container, and returns the network's name and the container's entry in its list
-    /// of members. This is done now, because a short-lived container leaves the network before it can be inspected.
-    async fn name_pair(
+    /// Finds the container of an endpoint, and records its name for policy and flows. That is done now, because a
+    /// short-lived container leaves the network before it can be inspected.
+    async fn find_joining(
         &self,
         request: &EndpointRequest,
-    ) -> Result<Option<(String, Member)>, DockerError> {
-        let network = self.setup.docker.network(&request.network).await?;
-        let mut members = network.containers.unwrap_or_default().into_values();
+    ) -> Result<Option<Joining>, DockerError> {
+        let docker = &self.setup.docker;
+        let mut network = docker.network(&request.network).await?;
+        let mut members = network.containers.take().unwrap_or_default().into_values();
         let Some(member) = members.find(|member| member.endpoint == request.endpoint) else {
             return Ok(None);
         };
-        self.endpoints
-            .name_pair(&request.endpoint, member.name.clone())
-            .await;
-        Ok(Some((network.name, member)))
+        if self.endpoints.has_admission() {
+            self.endpoints
+                .name_pair(&request.endpoint, member.name.clone())
+                .await;
+        }
+
+        let container = docker.find_by_name(&member.name).await?;
+        Ok(container.map(|container| Joining {
+            network,
+            member,
+            container,
+        }))
     }
 
-    /// Returns why a joining container must not start, if its rules would not hold. Otherwise it registers the
-    /// container's names.
+    /// Returns why a joining container must not start. If it may, and policy is on, this registers its names.
     async fn find_refusal(
         &self,
         request: &EndpointRequest,
         options: &Options,
     ) -> Result<Option<String>, DockerError> {
-        let docker = &self.setup.docker;
-        let Some((network_name, member)) = self.name_pair(request).await? else {
+        let Some(Joining {
+            network,
+            member,
+            container,
+        }) = self.find_joining(request).await?
+        else {
             return Ok(None);
         };
-        let Some(container) = docker.find_by_name(&member.name).await? else {
-            return Ok(None);
-        };
+
+        if let Err(refusal) = self.guard.check_join(&container).await {
+            return Ok(Some(refusal));
+        }
+        if let Err(refusal) = NetworkPolicy::of(&network).check() {
+            return Ok(Some(refusal));
+        }
         if let Some(refusal) = self.find_rules_in_labels(&container, options).await? {
             return Ok(Some(refusal));
         }
-        if let Err(loss) = self.own_rules.check(&container.id, &network_name, options) {
+        if let Err(loss) = self.own_rules.check(&container.id, &network.name, options) {
             let refusal = Condition::new(Kind::PolicyRulesLost, format!("the container {loss}"));
             return Ok(Some(refusal.to_string()));
         }
-
-        // Network policy itself compares the container's interfaces in Weft's networks.
-        let networks = container
-            .network_settings
-            .as_ref()
-            .and_then(|settings| settings.networks.as_ref());
-        for (name, endpoint) in networks.into_iter().flatten() {
-            if forbids_other_drivers(options)
-                && endpoint.network != request.network
-                && !self
-                    .setup
-                    .drivers()
-                    .contains(&docker.network(name).await?.driver)
-            {
-                return Ok(Some(second_network_refusal(&format!(
-                    "its network {}",
-                    printable(name)
-                ))));
-            }
+        if forbids_other_drivers(options)
+            && let Some(other) = self.find_other_network(&container, &network).await?
+        {
+            return Ok(Some(second_network_refusal(&format!(
+                "its network {other}"
+            ))));
         }
 
-        self.register_early_names(&container, member, &request.network)
-            .await;
+        if self.endpoints.enforces_policy() {
+            self.register_early_names(&container, member, &request.network)
+                .await;
+        }
+        Ok(None)
+    }
+
+    /// Returns the name of a container's network that has another driver. Network policy itself compares the
+    /// interfaces in Weft's networks.
+    async fn find_other_network(
+        &self,
+        container: &ListEntry,
+        joined: &Network,
+    ) -> Result<Option<String>, DockerError> {
+        for name in container.networks() {
+            let is_joined = name == joined.name || name == joined.id;
+            if !is_joined && !self.is_own_network(name).await? {
+                return Ok(Some(printable(name)));
+            }
+        }
         Ok(None)
     }
 
@@ -240,43 +227,47 @@ impl Plugin {
         names
     }
 
-    async fn image_of(&self, container: &ListEntry) -> Result<Image, DockerError> {
-        let described = self.setup.docker.describe_image(&container.image).await?;
-        Ok(Image::parse(&described)?)
-    }
-
-    /// Returns an error message if the container has policy labels that are invalid, or that would be ignored because
-    /// the endpoint's driver options have no rules for that direction.
+    /// Returns an error message if the container has labels that are invalid, or that would be ignored. Labels cannot
+    /// stand in for driver options, because the driver cannot read them when the Engine starts the container at boot.
     async fn find_rules_in_labels(
         &self,
         container: &ListEntry,
         options: &Options,
     ) -> Result<Option<String>, DockerError> {
-        let mut labels = container.labels.clone().unwrap_or_default();
-        labels.retain(|name, _| resembles_key(name));
-        if select_keys(labels.clone(), true).is_ok_and(|keys| keys.is_empty()) {
+        let Some(labels) = &container.labels else {
             return Ok(None);
-        }
-
-        // An image's labels never count.
-        let image = self.image_of(container).await?;
-        labels.retain(|name, value| value.is_empty() || image.label(name) != Some(value));
-        let keys = match select_keys(labels, true) {
+        };
+        let labels = labels_for_policy(&self.setup.docker, &container.image, labels).await?;
+        let mut keys = match select_labels(labels) {
             Ok(keys) => keys,
             Err(why) => return Ok(Some(why)),
         };
 
-        let mut directions =
-            [(EGRESS, Direction::Egress), (INGRESS, Direction::Ingress)].into_iter();
-        let ignored = directions.find(|(key, direction)| {
-            keys.contains_key(*key) && options.own_rules(*direction).is_none()
-        });
-        Ok(ignored.map(|(key, _)| {
-            format!(
-                "the label {key} would have no effect on a Weft network: give it as --network name=NETWORK,driver-opt={key}=VALUE, \
-                 or in Compose under the service's networks as driver_opts"
-            )
-        }))
+        // The labels of a container of the proxy apply to its other interface. This one needs rules of its own.
+        if container
+            .mounts
+            .iter()
+            .flatten()
+            .any(MountPoint::is_wait_program)
+        {
+            keys.retain(|key, _| match key.as_str() {
+                INGRESS => options.own_rules(Direction::Ingress).is_none(),
+                EGRESS => options.own_rules(Direction::Egress).is_none(),
+                _ => false,
+            });
+        }
+
+        let Some(key) = keys.keys().next_back() else {
+            return Ok(None);
+        };
+        let mut refusal = format!(
+            "the label {key} would have no effect on a Weft network: remove it (an image's with --label {key}=), and give it as \
+             --network name=NETWORK,driver-opt={key}=VALUE, or in Compose under the service's networks as driver_opts"
+        );
+        if !self.endpoints.enforces_policy() {
+            refusal += &format!("; also {}", Advice::Set("policy", "true"));
+        }
+        Ok(Some(refusal))
     }
 }
 

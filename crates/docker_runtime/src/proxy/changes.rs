@@ -10,13 +10,14 @@ use docker::object::Object;
 use docker::options::ProxyOptions;
 use docker::rewrite::{self, Address, Creation, Image, Injection, Names, RewriteError};
 use platform::task;
-use policy::containers::{KEYS, select_keys};
+use policy::containers::{EGRESS, INGRESS, KEYS, has_rule_list};
 use wire::Cidr;
 
 use super::compose::{self, Compose, NetworkKind};
 use super::joins::Joins;
 use super::refusal::Refusal;
 use crate::client::{Docker, DockerError};
+use crate::policy_options::select_labels;
 
 /// This file exists if SELinux is enabled. Containers can then read only files with a suitable SELinux label.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
@@ -139,6 +140,12 @@ impl Changes {
 
         let networks = creation.networks().unwrap_or_default();
         if self.compose.has_named_network(networks).await {
+            if creation.chooses_addresses() {
+                return Err(Refusal {
+                    status: 400,
+                    message: "WEAVE_CIDR would have no effect on a named network: remove it, and use --ip".to_owned(),
+                });
+            }
             return Ok(creation.into_json_if_changed());
         }
         self.adapt(query, creation).await
@@ -257,13 +264,21 @@ impl Changes {
             message,
         };
         let mut labels = creation.labels().map_err(Refusal::failed)?;
-        if !self.daemon.endpoints.enforces_policy() {
-            // Without policy enforcement, the proxy masks (sets to "") only the policy labels that the image has. A
-            // request that copies an existing container repeats those empty labels, so they are ignored here. Any
-            // other empty label comes from the user.
-            labels.retain(|name, value| !value.is_empty() || image.label(name).is_none());
+        let is_inherited = |key: &&str| {
+            !labels.contains_key(*key) && image.label(key).is_some_and(|value| !value.is_empty())
+        };
+        if let Some(key) = [INGRESS, EGRESS].into_iter().find(is_inherited) {
+            return Err(refused(format!(
+                "the image has the label {key}, but an image cannot choose its rules: give them with --label {key}=VALUE, \
+                 or add --label {key}= to run without"
+            )));
         }
-        let keys = select_keys(labels, true).map_err(refused)?;
+
+        // An empty label removes the image's rules. Any other empty rules come from an unset variable, and are an error.
+        labels.retain(|name, value| {
+            !value.is_empty() || !has_rule_list(name) || image.label(name).is_none()
+        });
+        let keys = select_labels(labels).map_err(refused)?;
         let options = self
             .daemon
             .endpoints

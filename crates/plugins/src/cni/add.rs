@@ -49,7 +49,8 @@ impl Add {
         let arguments = Arguments::parse(environment)?;
         let input = &given.json;
 
-        let mut warnings = Vec::from_iter(arguments.warnings());
+        arguments.refuse_misspelt()?;
+        let mut warnings = Vec::new();
         for ignored in keys::in_plugin(given.role, input) {
             if ignored.changes_result {
                 return Err(Error::new(Code::UnsupportedField, ignored.message));
@@ -70,7 +71,7 @@ impl Add {
             pod: arguments.pod(),
             name: None,
             names: config::names(&given, &arguments)?,
-            policy: config::policy(&given)?,
+            policy: config::policy(&given, &arguments)?,
             dns: Map::new(),
             previous: Map::new(),
             id,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use api::v1::endpoint::{Pod, Route};
+use policy::containers::{KEYS, Keys, resembles_label, resembles_rule_list};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
@@ -38,7 +39,7 @@ pub(super) struct Interface {
     pub(super) mac: Option<String>,
 }
 
-/// The pairs of `CNI_ARGS` that have a value.
+/// The pairs of `CNI_ARGS` that have a value. Empty rules are kept, because they are an error.
 #[derive(Default)]
 pub(super) struct Arguments(BTreeMap<String, String>);
 
@@ -51,7 +52,7 @@ impl Arguments {
                 let message = format!("CNI_ARGS: {} is not of the form KEY=VALUE", quoted(pair));
                 Error::new(Code::InvalidEnvironment, message)
             })?;
-            if !value.is_empty() {
+            if !value.is_empty() || resembles_rule_list(name) {
                 pairs.insert(name.to_owned(), value.to_owned());
             }
         }
@@ -62,18 +63,22 @@ impl Arguments {
         self.0.get(name).cloned()
     }
 
-    /// Returns a warning for each key that was probably meant for Weft. All plugins of a list get the same keys.
-    pub(super) fn warnings(&self) -> impl Iterator<Item = String> {
-        self.0.keys().filter_map(|name| {
+    /// Refuses a key that was probably meant for Weft. All plugins of a list get the same keys, so others must pass.
+    pub(super) fn refuse_misspelt(&self) -> Result<(), Error> {
+        for name in self.0.keys().filter(|name| !KEYS.contains(&name.as_str())) {
             let upper = name.to_ascii_uppercase();
             let meant = match upper.as_str() {
                 "IP" | "MAC" => &upper,
+                _ if resembles_rule_list(name) => "weft.ingress or weft.egress",
                 _ if upper.starts_with("WEFT_") => NAMES_ARGUMENT,
-                _ => return None,
+                _ => continue,
             };
-            (name != meant)
-                .then(|| format!("unknown key {} in CNI_ARGS: write {meant}", quoted(name)))
-        })
+            if name != meant {
+                let message = format!("unknown key {} in CNI_ARGS: write {meant}", quoted(name));
+                return Err(Error::new(Code::InvalidEnvironment, message));
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn pod(&self) -> Option<Pod> {
@@ -192,8 +197,8 @@ pub(super) fn names(given: &Input, arguments: &Arguments) -> Result<Vec<String>,
     Ok(names)
 }
 
-/// Returns the options of network policy in `args.cni.labels`.
-pub(super) fn policy(given: &Input) -> Result<BTreeMap<String, String>, Error> {
+/// Returns the options of network policy in `args.cni.labels` and in `CNI_ARGS`. The daemon checks them.
+pub(super) fn policy(given: &Input, arguments: &Arguments) -> Result<Keys, Error> {
     #[derive(Deserialize)]
     struct Label {
         key: String,
@@ -201,11 +206,22 @@ pub(super) fn policy(given: &Input) -> Result<BTreeMap<String, String>, Error> {
     }
 
     let labels: Vec<Label> = key(&given.json, "args.cni.labels")?;
-    // Without a prefix, a label is somebody else's.
-    let own = labels
-        .into_iter()
-        .filter(|label| label.key.contains('.') && policy::containers::resembles_key(&label.key));
-    Ok(own.map(|label| (label.key, label.value)).collect())
+    let labels = labels.into_iter().map(|label| (label.key, label.value));
+
+    let mut keys = Keys::new();
+    for (name, value) in labels
+        .chain(arguments.0.clone())
+        .filter(|(name, _)| resembles_label(name))
+    {
+        if keys.get(&name).is_some_and(|other| *other != value) {
+            return Err(invalid(format!(
+                "{} has two values: give it only once",
+                quoted(&name)
+            )));
+        }
+        keys.insert(name, value);
+    }
+    Ok(keys)
 }
 
 pub(super) fn invalid(message: String) -> Error {

@@ -3,6 +3,7 @@
 //! ADD refuses such a key only if it resembles a setting, and the container would differ had the key been right. Runtimes add
 //! keys of their own, so any other is only a warning.
 
+use policy::containers::resembles_rule_list;
 use serde_json::{Value, json};
 
 use super::config::FOREIGN_IPAM_KEYS;
@@ -98,13 +99,13 @@ const ROUTE: Section = Section {
 
 const DNS: Section = Section {
     title: "\"dns\"",
-    accepted: &["nameservers", "domain", "search", "options"],
+    settings: &["nameservers", "domain", "search", "options"],
     ..NO_KEYS
 };
 
 const CAPABILITIES: Section = Section {
     title: "\"capabilities\"",
-    accepted: &["aliases", "ips", "mac"],
+    settings: &["aliases", "ips", "mac"],
     synonyms: &[("alias", "aliases")],
     ..NO_KEYS
 };
@@ -140,7 +141,7 @@ pub(super) fn in_plugin(role: Role, plugin: &Value) -> Vec<IgnoredKey> {
     let is_delegated = role == Role::Network && !["", WEAVE_IPAM].contains(&allocator);
     let own = Place::new(&PLUGIN, plugin);
 
-    let mut found = Vec::new();
+    let mut found = Vec::from_iter(misplaced_rules(plugin));
     match role {
         // Another IPAM plugin gets the whole configuration, and may read any key of it.
         Role::Network if is_delegated => found.extend(examine(own, &[], plugin)),
@@ -194,6 +195,7 @@ pub(super) fn in_list(list: &Value) -> Vec<String> {
         Place::new(&IPAM, &Value::Null),
     ];
     let mut found = examine(Place::new(&LIST, list), &elsewhere, &Value::Null);
+    found.extend(misplaced_rules(list));
 
     let plugins = list["plugins"].as_array().into_iter().flatten();
     for portmap in plugins.filter(|plugin| plugin["type"] == "portmap") {
@@ -215,6 +217,24 @@ pub(super) fn in_list(list: &Value) -> Vec<String> {
 
     let messages = found.into_iter().map(|ignored| ignored.message);
     messages.take(REPORTED_MAX).collect()
+}
+
+/// Finds a rule of network policy that is a key in an object, or in the objects below it.
+fn misplaced_rules(object: &Value) -> Option<IgnoredKey> {
+    entries(object).find_map(|(key, value)| {
+        if !resembles_rule_list(key) {
+            return misplaced_rules(value);
+        }
+        Some(IgnoredKey {
+            message: format!(
+                "misplaced key {}: in {}, write \"args\": {{\"cni\": {{\"labels\": [{{\"key\": KEY, \"value\": VALUE}}]}}}}",
+                quoted(key),
+                PLUGIN.title
+            ),
+            changes_result: true,
+            is_near_miss: true,
+        })
+    })
 }
 
 fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {

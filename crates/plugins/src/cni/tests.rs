@@ -219,12 +219,34 @@ fn a_nomad_allocation_is_named_by_its_job_and_group() {
         assert_eq!(add.request(None, None).unwrap().names.join(" "), names);
         assert_eq!(add.warnings, [""; 0]);
     }
-    let add = added("NOMAD_JOB_ID=shop;NOMAD_GROUP_NAME=web;WEFT_NAME=www;ip=10.32.0.9");
+    let add = added("NOMAD_JOB_ID=shop;NOMAD_GROUP_NAME=web");
     let name = add.request(None, None).unwrap().name;
-    assert_eq!(
-        (name.as_deref(), add.warnings.len()),
-        (Some("shop-web-01234567"), 2)
+    assert_eq!(name.as_deref(), Some("shop-web-01234567"));
+}
+
+#[test]
+fn an_argument_that_is_meant_for_weft_is_passed_on_or_refused() {
+    let labels = json!({"args": {"cni": {"labels": [{"key": "weft.egress", "value": "none"}]}}});
+    let add = add(
+        Role::Network,
+        &[("CNI_ARGS", "OTHER=1;weft.ingress=web:80")],
+        &labels,
     );
+    let policy = add.request(None, None).unwrap().policy;
+    assert_eq!(
+        json!(policy),
+        json!({"weft.egress": "none", "weft.ingress": "web:80"})
+    );
+
+    for (arguments, fix) in [
+        ("WEFT_NAME=www", "write WEFT_NAMES"),
+        ("ip=10.32.0.9", "write IP"),
+        ("WEFT_INGRESS=none", "write weft.ingress"),
+        ("weft.egress=any", "only once"),
+    ] {
+        let error = parse(Role::Network, &[("CNI_ARGS", arguments)], &labels).unwrap_err();
+        assert!(error.message.contains(fix), "{error:?}");
+    }
 }
 
 #[test]

@@ -16,42 +16,28 @@ pub(super) fn of_policy(options: &BTreeMap<String, String>) -> Result<Keys, Stri
     select_keys(options.clone(), false)
 }
 
-/// Refuses an option that resembles a known one, because the container would silently lack what it asks for.
+/// Refuses an unknown option, because the container would silently lack what it asks for.
 pub(super) fn check(options: &BTreeMap<String, String>) -> Result<(), String> {
-    for name in unknown(options) {
-        let folded = String::from_iter(name.to_lowercase().chars().take(100));
-        let distance = |known: &&str| strsim::damerau_levenshtein(&folded, known);
-        let known = CONTAINER_OPTIONS.into_iter().chain(NETWORK_OPTIONS);
-        let near = known.filter(|known| distance(known) <= if known.len() < 5 { 1 } else { 2 });
+    let is_unknown =
+        |name: &&String| !CONTAINER_OPTIONS.contains(&name.as_str()) && !resembles_key(name);
+    let Some(name) = options.keys().find(is_unknown) else {
+        return Ok(());
+    };
 
-        let fix = match near.min_by_key(distance) {
-            Some(meant) if CONTAINER_OPTIONS.contains(&meant) => format!("write {meant}"),
-            Some(meant) => format!("set it with 'podman network create -o {meant}=VALUE'"),
-            None => continue,
-        };
-        return Err(format!(
-            "unknown option {} in --network: {fix}",
-            quoted(name)
-        ));
-    }
-    Ok(())
-}
+    let folded = String::from_iter(name.to_lowercase().chars().take(100));
+    let distance = |known: &&str| strsim::damerau_levenshtein(&folded, known);
+    let known = CONTAINER_OPTIONS.into_iter().chain(NETWORK_OPTIONS);
+    let near = known.filter(|known| distance(known) <= if known.len() < 5 { 1 } else { 2 });
 
-/// Returns a warning for the other options, which may be meant for another driver.
-pub(super) fn warning(options: &BTreeMap<String, String>) -> Option<String> {
-    let names = Vec::from_iter(unknown(options).take(10).map(|name| quoted(name)));
-    (!names.is_empty()).then(|| {
-        format!(
-            "unknown options in --network have no effect: {}",
-            names.join(", ")
-        )
-    })
-}
-
-fn unknown(options: &BTreeMap<String, String>) -> impl Iterator<Item = &String> {
-    options
-        .keys()
-        .filter(|name| !CONTAINER_OPTIONS.contains(&name.as_str()) && !resembles_key(name))
+    let fix = match near.min_by_key(distance) {
+        Some(meant) if CONTAINER_OPTIONS.contains(&meant) => format!("write {meant}"),
+        Some(meant) => format!("set it with 'podman network create -o {meant}=VALUE'"),
+        None => "remove it".to_owned(),
+    };
+    Err(format!(
+        "unknown option {} in --network: {fix}",
+        quoted(name)
+    ))
 }
 
 #[cfg(test)]
@@ -61,7 +47,7 @@ mod tests {
     use crate::netavark::{Setup, teardown};
 
     #[test]
-    fn a_mistyped_option_fails_setup_but_not_teardown_and_a_foreign_one_is_a_warning() {
+    fn an_unknown_option_fails_setup_but_not_teardown() {
         let input = |name: &str| {
             let options = json!({"interface_name": "eth0", "options": {name: "1"}});
             json!({"container_id": "a", "network": {"name": "weave"}, "network_options": options})
@@ -71,12 +57,11 @@ mod tests {
             ("IP", "write ip"),
             ("aliases", "write alias"),
             ("mtu", "-o mtu="),
+            ("host_interface_name", "remove it"),
         ] {
             let error = Setup::parse(input(name).as_bytes()).unwrap_err();
             assert!(error.contains(fix), "{error}");
             assert!(teardown(input(name).as_bytes()).is_ok());
         }
-        let setup = Setup::parse(input("host_interface_name").as_bytes()).unwrap();
-        assert!(setup.warning().unwrap().contains("host_interface_name"));
     }
 }

@@ -72,6 +72,7 @@ fn an_unsupported_setting_is_refused_by_its_flag() {
         ),
         (json!({"options": {"mut": "1"}}), "unknown option"),
         (json!({"options": {"mtu": "x"}}), "a number"),
+        (json!({"labels": {"weft.egress": "none"}}), "--label"),
     ] {
         let error = created(network).unwrap_err();
         assert!(error.contains(named), "{error}");
@@ -92,7 +93,7 @@ fn setup_asks_for_the_name_aliases_and_static_addresses_of_the_container() {
         (request.names.join(" "), request.addresses.join(" ")),
         ("web www api".into(), "ip:10.32.1.5/24".into())
     );
-    assert!(request.routes.is_empty() && request.mac.is_some() && setup.warning().is_none());
+    assert!(request.routes.is_empty() && request.mac.is_some());
     assert_eq!(teardown(input.to_string().as_bytes()), Ok(Some(request.id)));
 }
 
@@ -118,10 +119,7 @@ fn a_container_or_its_network_can_leave_the_resolver_out_and_keep_names_and_sear
         Ok::<_, String>(result["dns_server_ips"].as_array().unwrap().len())
     };
     let resolver = |value: &str| json!({ "resolver": value });
-    assert_eq!(
-        servers(Value::Null, json!({"host_interface_name": "a"})),
-        Ok(1)
-    );
+    assert_eq!(servers(Value::Null, Value::Null), Ok(1));
     assert_eq!(servers(Value::Null, resolver("false")), Ok(0));
     assert_eq!(servers(resolver("false"), Value::Null), Ok(0));
     assert_eq!(servers(resolver("false"), resolver("true")), Ok(1));

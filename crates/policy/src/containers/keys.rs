@@ -21,14 +21,16 @@ const PREFIX: &str = "weft.";
 const NETWORK_PREFIX: &str = "weft.network.";
 /// The prefixes that users write by mistake, after the name of the network or its driver.
 const MISTAKEN_PREFIXES: [&str; 4] = ["works.weave", "weavemesh", "weavenet", "weave"];
+/// A common prefix of other labels, which is within two letters of `PREFIX`.
+const UNRELATED_PREFIX: &str = "web.";
 /// How much of a user's text an error repeats.
 const SHOWN_CHARS_MAX: usize = 80;
 
 /// Options as their user wrote them.
 pub type Keys = BTreeMap<String, String>;
 
-/// Picks the keys of policy from all labels or network options of a container. A name that resembles a key is an error,
-/// because the container would silently lack its rules. Of the other names that begin with `weft.`, only labels are valid.
+/// Picks the keys of policy from the labels or network options of a container. A name that resembles a key is an error,
+/// because the container would silently lack its rules.
 pub fn select_keys(
     all: impl IntoIterator<Item = (String, String)>,
     are_labels: bool,
@@ -38,7 +40,7 @@ pub fn select_keys(
         let is_suspect = || resembles_key(&name) || KEYS.contains(&with_prefix(&name).as_str());
         if KEYS.contains(&name.as_str()) {
             keys.insert(name, value);
-        } else if nearest_key(&name).is_some() || !are_labels && is_suspect() {
+        } else if resembles_label(&name) || !are_labels && is_suspect() {
             return Err(unknown(&name));
         }
     }
@@ -85,9 +87,17 @@ pub fn as_written(key: &str) -> String {
 
 /// Returns whether a network option is a key, or may be meant as one. Such an option must not be ignored.
 pub fn resembles_key(name: &str) -> bool {
-    let folded = fold(name);
-    let is_bare_direction = [INGRESS, EGRESS].contains(&with_prefix(name).as_str());
-    folded.starts_with(PREFIX) || is_bare_direction || nearest_key(name).is_some()
+    [INGRESS, EGRESS].contains(&with_prefix(name).as_str()) || resembles_label(name)
+}
+
+/// Like [`resembles_key`], for a name that other programs read too. A bare `ingress` is somebody else's there.
+pub fn resembles_label(name: &str) -> bool {
+    fold(name).starts_with(PREFIX) || nearest_key(name).is_some()
+}
+
+/// Returns whether a label is `weft.ingress` or `weft.egress`, or may be meant as one of them.
+pub fn resembles_rule_list(name: &str) -> bool {
+    nearest_key(name).is_some_and(has_rule_list)
 }
 
 fn with_prefix(name: &str) -> String {
@@ -97,6 +107,10 @@ fn with_prefix(name: &str) -> String {
 /// Returns the key that differs from a name by at most two letters, apart from a mistaken prefix.
 fn nearest_key(name: &str) -> Option<&'static str> {
     let folded = fold(name);
+    if folded.starts_with(UNRELATED_PREFIX) {
+        return None;
+    }
+
     let rest = MISTAKEN_PREFIXES
         .iter()
         .find_map(|prefix| folded.strip_prefix(prefix));

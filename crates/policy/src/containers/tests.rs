@@ -113,13 +113,11 @@ fn a_name_that_resembles_a_key_is_not_ignored() {
             "{name}"
         );
     }
-    for name in ["ingress", "weft.dns.require-healthy"] {
-        assert!(
-            select(name, "x", false).is_err() && select(name, "x", true) == Ok(0),
-            "{name}"
-        );
+    assert!(select("ingress", "x", false).is_err());
+    assert!(select("weft.allow", "web", true).is_err());
+    for name in ["ingress", "web.ingress", "works.weave.role"] {
+        assert_eq!(select(name, "x", true), Ok(0), "{name}");
     }
-    assert_eq!(select("works.weave.role", "system", true), Ok(0));
     assert!(select("weft.network.audit", "true", false).is_err());
 }
 

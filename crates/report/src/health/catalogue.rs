@@ -136,6 +136,9 @@ catalogue! {
     /// Containers of two Compose projects have the same short name.
     NameAmbiguous, "name-ambiguous", Warning,
         "run 'weft compose' for each project and recreate its containers, or use NAME.PROJECT with Weft's domain in clients and rules";
+    /// A container asks to be in DNS only while it is healthy, but has no health check.
+    HealthCheckMissing, "health-check-missing", Warning,
+        "create the container again with a health check, or without that label";
     /// Hosts disagree about the subnet of a named network, or something else has addresses in it.
     NetworkConflict, "network-conflict", Warning,
         "stop the network's containers on one side, remove the network there and create it again, with the other side's --subnet if that has one";

@@ -60,9 +60,6 @@ fn serve(verb: &Verb<'_>) -> anyhow::Result<Option<Value>> {
             let default_subnet = setup.needs_default_subnet().then(daemon::default_subnet);
             let request = setup.request(path, default_subnet.transpose()?.flatten());
             let added = daemon::add(&request.map_err(refused)?, Some(&netns))?;
-            if let Some(warning) = setup.warning() {
-                eprintln!("weft: {warning}");
-            }
             Ok(Some(setup.result(&added)))
         }
         Verb::Teardown => {

@@ -315,10 +315,12 @@ fn mistakes_keep_a_container_from_starting_and_an_image_chooses_no_rule() {
             "LABEL weft.ingress=none",
         ],
     );
+    let refused = place.run(true, &["weft.egress=none"], "--rm hostile echo");
+    assert!(refused.err.contains("--label weft.ingress="), "{refused:?}");
     place
         .run(
             true,
-            &["weft.egress=none"],
+            &["weft.egress=none", "weft.ingress="],
             "-d --init --name image hostile sleep 1000",
         )
         .ok();
@@ -331,6 +333,13 @@ fn mistakes_keep_a_container_from_starting_and_an_image_chooses_no_rule() {
     );
     host.shell("weft detach image; weft attach image").ok();
     assert!(host.status("policy").contains("1 of those with rules"));
+
+    engine.run_idle(
+        "alone",
+        &["--init", "--net", "none", "--label", "weft.ingress=none"],
+    );
+    host.weft(&["attach", "alone"]).ok();
+    assert!(host.status("policy").contains("2 of those with rules"));
 }
 
 #[test]
@@ -339,7 +348,7 @@ fn rules_that_have_no_effect_or_can_be_bypassed_are_reported() {
     let Some(place) = Place::new(214) else { return };
     let (host, engine) = (&place.host, &place.engine);
     engine.run_idle("direct", &["--init", "--label", "weft.egress=none"]);
-    assert!(wait_trouble(host, "policy-label-ignored").contains("direct"));
+    assert!(wait_trouble(host, "policy-label-ignored").contains("direct was stopped"));
     engine.run_idle(
         "leaky",
         &[

@@ -1,6 +1,7 @@
 //! Weft keeps attachments, DNS names and the network `weave` equal to what Docker Engine has.
 
 use lab::Lab;
+use lab::health_conditions::{wait_over, wait_trouble};
 
 use crate::docker::shell::Shell;
 
@@ -65,7 +66,7 @@ fn a_removed_name_stays_away_and_no_name_outlives_its_address() {
 
 #[test]
 #[ignore = "needs root and Docker"]
-fn a_labelled_container_is_in_dns_only_while_it_is_healthy() {
+fn a_labelled_container_is_in_dns_only_while_it_is_healthy_and_no_label_is_ignored() {
     let Some(lab) = Lab::plain() else { return };
     let shell = Shell::launched(&lab);
     let check = "--health-cmd 'test -e /well' --health-interval 1s --health-retries 1";
@@ -85,6 +86,100 @@ fn a_labelled_container_is_in_dns_only_while_it_is_healthy() {
         shell.run("weft reload");
         assert_eq!(shell.run(NAMES), "plain");
     }
+
+    refuse_ignored_settings_without_policy(&shell);
+    stop_containers_that_docker_starts_unasked(&shell);
+}
+
+fn refuse_ignored_settings_without_policy(shell: &Shell) {
+    shell.engine.image("ruled", &["LABEL weft.ingress=none"]);
+    shell.run(
+        "named() { docker network create -d weft-$DRIVER --ipam-driver weft-$DRIVER $*; }
+        named shop; named --label weft.egress=none labelled",
+    );
+
+    for (arguments, remedy) in [
+        (
+            "--net shop -l weft.ingress=none box",
+            "driver-opt=weft.ingress",
+        ),
+        ("--net weave -l weft.ingress=none box", "policy"),
+        ("--net shop -l weft.ingres=none box", "write weft.ingress"),
+        ("--net shop -l weft.audit=true box", "driver-opt=weft.audit"),
+        (
+            "--net shop -l weft.dns.healthy box",
+            "weft.dns.require-healthy",
+        ),
+        ("--net shop ruled", "--label weft.ingress="),
+        ("--net name=shop,driver-opt=weft.ingress=none box", "policy"),
+        (
+            "--net name=shop,driver-opt=firewall=on box",
+            "unknown option firewall",
+        ),
+        ("--net labelled box", "the label weft.egress"),
+    ] {
+        for client in ["docker", "px"] {
+            let script = format!("{client} run --rm {arguments} echo");
+            let answer = shell.try_run(&script);
+            let is_explained = answer.err.contains(remedy) || client == "px";
+            assert!(answer.code == 125 && is_explained, "{script}: {answer:?}");
+        }
+    }
+
+    shell.fails(
+        "px run --rm ruled echo",
+        "the image has the label weft.ingress",
+    );
+    shell.fails(
+        "px run --rm --net shop -e WEAVE_CIDR=10.2.1.1/24 box echo",
+        "use --ip",
+    );
+    shell.fails(
+        "network --subnet 10.40.0.0/24 -o encrypted wrong",
+        "unknown option encrypted",
+    );
+    shell.fails(
+        "network --subnet 10.40.0.0/24 --ipam-opt a=b wrong",
+        "unknown option a",
+    );
+    shell.run(
+        "px run --rm -l weft.ingress= ruled echo; docker run --rm --net shop -l weft.ingress= -l web.ingress=1 ruled echo",
+    );
+
+    shell.run("docker run -d --name alone --net none -l weft.ingress=none box");
+    shell.fails("weft attach alone", "does not enforce");
+    shell.run("docker run -d --name inherits ruled");
+    shell.fails(
+        "docker network connect shop inherits",
+        "driver-opt=weft.ingress",
+    );
+    shell.run("docker rm -f alone inherits; docker network rm labelled");
+}
+
+fn stop_containers_that_docker_starts_unasked(shell: &Shell) {
+    let running = "docker ps --filter label=case --format '{{.Names}}'";
+    shell.run("docker network create -o weft.egress=none foreign; docker network create own");
+    wait_trouble(&shell.host, "policy-label-ignored");
+
+    // An upgrade stops no container.
+    shell.run("weft stop; docker run -d --name earlier -l case -l weft.ingress=none box; launch");
+    for flags in [
+        "-l weft.ingress=none",
+        "-l weft.egres=none --net host",
+        "--net name=own,driver-opt=weft.ingress=none",
+        "--net foreign",
+        "--net shop -l weft.dns.require-healthy",
+    ] {
+        shell.run(&format!(
+            "docker run -d --restart always -l case {flags} box"
+        ));
+        shell.wait(running, "earlier");
+    }
+    assert!(wait_trouble(&shell.host, "health-check-missing").contains("was stopped"));
+
+    shell.run("docker rm -f $(docker ps -aq --filter label=case); docker network rm foreign");
+    wait_over(&shell.host, "policy-label-ignored");
+    wait_over(&shell.host, "health-check-missing");
 }
 
 #[test]

@@ -28,6 +28,13 @@ fn a_key_that_would_change_the_container_fails_only_add() {
         (json!({"ipam": {"range_end": "10.32.0.9"}}), "rangeEnd"),
         (json!({"hairpin_mode": false}), "hairpinMode"),
         (json!({"MTU": 1300, "ipam": {"type": "dhcp"}}), "mtu"),
+        (json!({"dns": {"nameserver": ["10.0.0.1"]}}), "nameservers"),
+        (json!({"capabilities": {"alias": true}}), "aliases"),
+        (json!({"weft.ingress": "none"}), r#""labels""#),
+        (
+            json!({"args": {"cni": {"weft.egres": "none"}}}),
+            r#""labels""#,
+        ),
     ];
     let of_ipam = [
         (json!({"ipam": {"Subnet": SUBNET}}), r#"write "subnet""#),
@@ -68,8 +75,6 @@ fn a_harmless_key_is_a_warning() {
             Role::Network,
             json!({"subnet": SUBNET, "ipam": {"type": "other"}}),
         ),
-        (Role::Network, json!({"dns": {"nameserver": ["10.0.0.1"]}})),
-        (Role::Network, json!({"capabilities": {"alias": true}})),
         (Role::Ipam, json!({"type": "bridge", "subnet": SUBNET})),
     ] {
         assert_eq!(add(role, &[], &config).warnings.len(), 1, "{config}");

@@ -40,7 +40,10 @@ fn a_mistyped_rule_is_refused_with_its_remedy_and_a_later_network_is_cut_off() {
     let without_dns = format!("docker run --network name=weave,driver-opt=weft.egress=none {job}");
     assert_refused(&host.shell(&without_dns), "weft dns-args");
     place.engine.image("labelled", &["LABEL weft.egress=none"]);
-    place.run(false, &[], "--rm labelled echo started").ok();
+    assert_refused(
+        &place.run(false, &[], "--rm labelled echo started"),
+        "--label weft.egress=",
+    );
 
     host.shell("docker network create own").ok();
     place.create_network("--subnet 10.40.0.0/24 closed").ok();
@@ -117,10 +120,10 @@ fn check_reconnection_without_rules(place: &mut Place) {
     // An Engine that is starting cannot be asked which container it starts.
     place.engine.stop();
     place.engine.start_again();
-    assert!(wait_trouble(&place.host, "policy-rules-lost").contains("the container db"));
+    assert!(wait_trouble(&place.host, "policy-rules-lost").contains("db was stopped"));
 
     place.host.shell(
-        "docker network disconnect changing db; docker network connect --driver-opt weft.ingress=any changing db"
+        "docker network disconnect changing db; docker network connect --driver-opt weft.ingress=any changing db; docker start db"
     ).ok();
     wait_over(&place.host, "policy-rules-lost");
 }

@@ -1,0 +1,195 @@
+//! Stops the running containers whose rules or labels have no effect.
+//!
+//! The proxy and the drivers refuse such a container before it starts, if they can. But Docker asks neither about a
+//! container on another driver's network, and tells a driver nothing while the Engine itself starts.
+
+use std::sync::Arc;
+
+use docker::container::{Container, HEALTH_LABEL};
+use jiff::Timestamp;
+use platform::clock;
+use policy::containers::resembles_rule_list;
+use report::health::{Condition, Kind};
+use wire::quote::printable;
+
+use crate::client::{Docker, DockerError};
+use crate::health_conditions::{ContainerCondition, Troubles};
+use crate::libnetwork::Plugin;
+use crate::policy_options::find_image;
+
+/// The conditions that this module reports.
+const KINDS: [Kind; 3] = [
+    Kind::PolicyLabelIgnored,
+    Kind::PolicyRulesLost,
+    Kind::HealthCheckMissing,
+];
+
+/// Checks running containers.
+pub(crate) struct LateCheck {
+    docker: Docker,
+    plugin: Option<Arc<Plugin>>,
+    troubles: Arc<Troubles>,
+    /// When this daemon started. A container that ran before is only reported, so that an upgrade stops none.
+    since: Timestamp,
+}
+
+/// Something that a container asks for, and does not get.
+struct Fault {
+    kind: Kind,
+    /// Continues a sentence about the container.
+    what: String,
+    /// Whether only its image asks for it. That stops no container, because an image is built in containers that have
+    /// its labels.
+    is_inherited: bool,
+}
+
+impl Fault {
+    const fn new(kind: Kind, what: String) -> Self {
+        Self {
+            kind,
+            what,
+            is_inherited: false,
+        }
+    }
+}
+
+impl LateCheck {
+    pub(crate) fn new(
+        docker: Docker,
+        plugin: Option<Arc<Plugin>>,
+        troubles: Arc<Troubles>,
+    ) -> Self {
+        Self {
+            docker,
+            plugin,
+            troubles,
+            since: clock::timestamp(clock::unix_time()),
+        }
+    }
+
+    /// Reports a running container that has a fault, and stops a new one. Returns whether it was stopped.
+    pub(crate) async fn check(&self, container: &Container) -> Result<bool, DockerError> {
+        let Some(fault) = self.find_fault(container).await? else {
+            let mut reported = self.troubles.containers.lock();
+            let report = reported.get(&container.id);
+            if report.is_some_and(|report| KINDS.contains(&report.condition.kind)) {
+                reported.remove(&container.id);
+            }
+            return Ok(false);
+        };
+
+        let is_stopped = container.started >= self.since && !fault.is_inherited;
+        let name = printable(&container.name);
+        let outcome = if is_stopped {
+            " was stopped, because it"
+        } else {
+            ""
+        };
+        let evidence = format!("the container {name}{outcome} {}", fault.what);
+        let condition = Condition::new(fault.kind, evidence).about(&name);
+
+        if is_stopped {
+            self.docker.kill(&container.id).await?;
+            // The condition of a container with `--rm` ends before anybody has seen it.
+            tracing::warn!("{condition}");
+        }
+        let report = ContainerCondition {
+            condition,
+            lasts_until_removal: is_stopped,
+        };
+        self.troubles
+            .containers
+            .lock()
+            .insert(container.id.clone(), report);
+        Ok(is_stopped)
+    }
+
+    async fn find_fault(&self, container: &Container) -> Result<Option<Fault>, DockerError> {
+        if let Some(fault) = self.find_ignored_option(container).await? {
+            return Ok(Some(fault));
+        }
+
+        if container.requires_health()
+            && container.health.is_none()
+            && self.has_names(container).await?
+        {
+            let what = format!("has the label {HEALTH_LABEL}, but no health check");
+            return Ok(Some(Fault::new(Kind::HealthCheckMissing, what)));
+        }
+        self.find_ignored_label(container).await
+    }
+
+    /// Looks for rules among the options of a container's endpoints and networks.
+    async fn find_ignored_option(
+        &self,
+        container: &Container,
+    ) -> Result<Option<Fault>, DockerError> {
+        for endpoint in &container.endpoints {
+            let mut names = endpoint.options.iter().flat_map(|options| options.keys());
+            if let Some(key) = names.find(|name| resembles_rule_list(name))
+                && !self.is_own_network(&endpoint.network).await?
+            {
+                let what = format!(
+                    "has {} as an option of a network that is not Weft's",
+                    printable(key)
+                );
+                return Ok(Some(Fault::new(Kind::PolicyLabelIgnored, what)));
+            }
+
+            let Some(plugin) = &self.plugin else {
+                continue;
+            };
+            if let Some(cause) = plugin.ignored_option(&endpoint.network) {
+                let what = format!("runs without its network's rules: {cause}");
+                return Ok(Some(Fault::new(Kind::PolicyLabelIgnored, what)));
+            }
+            if let Err(loss) = plugin.check_own_rules(&container.id, endpoint) {
+                return Ok(Some(Fault::new(Kind::PolicyRulesLost, loss)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Looks for rules in labels. Those apply to the interface that Weft attaches, and so must be all that it has.
+    async fn find_ignored_label(
+        &self,
+        container: &Container,
+    ) -> Result<Option<Fault>, DockerError> {
+        if container.is_from_proxy || container.has_no_docker_network() {
+            return Ok(None);
+        }
+        let mut rules = Vec::from_iter(&container.labels);
+        rules.retain(|(name, value)| resembles_rule_list(name) && !value.is_empty());
+        let Some((first, _)) = rules.first() else {
+            return Ok(None);
+        };
+
+        let image = find_image(&self.docker, &container.image).await?;
+        let own = rules
+            .iter()
+            .find(|(name, value)| image.label(name) != Some(value));
+        let key = printable(own.map_or(first, |(name, _)| name));
+        Ok(Some(Fault {
+            kind: Kind::PolicyLabelIgnored,
+            what: format!("has {key} as a label, but the proxy has not attached it"),
+            is_inherited: own.is_none(),
+        }))
+    }
+
+    /// Returns whether a container gets DNS names from Weft when it starts.
+    async fn has_names(&self, container: &Container) -> Result<bool, DockerError> {
+        for endpoint in &container.endpoints {
+            if self.is_own_network(&endpoint.network).await? {
+                return Ok(true);
+            }
+        }
+        Ok(container.is_from_proxy)
+    }
+
+    async fn is_own_network(&self, network: &str) -> Result<bool, DockerError> {
+        match &self.plugin {
+            Some(plugin) => plugin.is_own_network(network).await,
+            None => Ok(false),
+        }
+    }
+}
