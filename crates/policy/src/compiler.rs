@@ -253,6 +253,11 @@ impl Compiler {
         Some(self.named(name)?.address(self.settings.families).is_some())
     }
 
+    /// Returns whether a pod has `weft.ingress` or `weft.egress`, which Kubernetes nodes do not enforce.
+    pub fn has_container_rules(&self, name: &PodName) -> bool {
+        self.named(name).is_some_and(|pod| pod.has_container_rules)
+    }
+
     /// Compiles the rules for these interfaces.
     pub fn compile(
         &mut self,

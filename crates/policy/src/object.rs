@@ -5,9 +5,11 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::Value;
 use wire::IpFamilies;
 
+use crate::containers::{EGRESS, INGRESS};
 use crate::labels::PackedLabels;
 
 /// The labels of a pod or a namespace.
@@ -72,6 +74,8 @@ pub struct Pod {
     address: Option<IpAddr>,
     pub(crate) is_terminating: bool,
     has_bandwidth_limit: bool,
+    /// Whether a label or an annotation has the rules of a container outside Kubernetes.
+    pub(crate) has_container_rules: bool,
     pub(crate) named_ports: Box<[(NamedPort, u16)]>,
 }
 
@@ -94,6 +98,7 @@ impl Pod {
             address: None,
             is_terminating: false,
             has_bandwidth_limit: false,
+            has_container_rules: false,
             named_ports: Box::default(),
         }
     }
@@ -180,6 +185,10 @@ struct Annotations {
     static_uid: Option<String>,
     #[serde(rename = "weft.audit")]
     audit: Option<String>,
+    #[serde(rename = "weft.ingress")]
+    ingress: Option<IgnoredAny>,
+    #[serde(rename = "weft.egress")]
+    egress: Option<IgnoredAny>,
     #[serde(rename = "kubernetes.io/ingress-bandwidth")]
     ingress_bandwidth: Option<String>,
     #[serde(rename = "kubernetes.io/egress-bandwidth")]
@@ -194,7 +203,18 @@ impl Metadata {
             .annotations
             .as_ref()
             .and_then(|annotations| annotations.audit.as_deref());
-        audit == Some("true")
+        audit.is_some_and(|value| value.eq_ignore_ascii_case("true") || value == "1")
+    }
+
+    fn has_container_rules(&self) -> bool {
+        let is_labelled = self
+            .labels
+            .as_ref()
+            .is_some_and(|labels| labels.contains_key(INGRESS) || labels.contains_key(EGRESS));
+        let is_annotated = self.annotations.as_ref().is_some_and(|annotations| {
+            annotations.ingress.is_some() || annotations.egress.is_some()
+        });
+        is_labelled || is_annotated
     }
 }
 
@@ -301,6 +321,7 @@ impl PodObject {
             annotations.ingress_bandwidth.is_some() || annotations.egress_bandwidth.is_some()
         });
 
+        let has_container_rules = metadata.has_container_rules();
         let static_uid = metadata
             .annotations
             .and_then(|annotations| annotations.static_uid);
@@ -329,6 +350,7 @@ impl PodObject {
             address: addresses.min_by_key(IpAddr::is_ipv6),
             is_terminating: metadata.deletion_timestamp.is_some(),
             has_bandwidth_limit,
+            has_container_rules,
             named_ports: named_ports.collect(),
         })
     }

@@ -157,6 +157,27 @@ fn a_change_of_one_pod_is_one_command() {
 }
 
 #[test]
+fn the_rules_of_a_container_are_found_in_a_pods_labels_and_annotations() {
+    for (place, key, is_found) in [
+        ("labels", "weft.ingress", true),
+        ("annotations", "weft.egress", true),
+        ("annotations", "weft.audit", false),
+    ] {
+        let mut object = pod("server", "own", 1);
+        object["metadata"][place][key] = "none".into();
+        let mut node = Node::new("own");
+        node.set_pod(&object);
+
+        let name = PodName {
+            namespace: "x".to_owned(),
+            name: "server".to_owned(),
+            uid: None,
+        };
+        assert_eq!(node.compiler.has_container_rules(&name), is_found, "{key}");
+    }
+}
+
+#[test]
 fn a_reused_address_inherits_nothing() {
     let changed = |pointer: &str, field: &str, value: &str| {
         let mut friend = pod("friend", "other", 2);

@@ -18,6 +18,10 @@ use super::{NO_BRIDGE_NETFILTER, Policies};
 const ADMISSION_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_PERIOD: Duration = Duration::from_millis(25);
 
+/// Why a pod with the rules of a Docker container does not start.
+const CONTAINER_RULES: &str = "weft.ingress and weft.egress would have no effect on a pod: remove that label or annotation, \
+    and write a NetworkPolicy";
+
 /// The result of one attempt to load a new pod's rules. After `TooEarly`, the attempt is repeated.
 enum Attempt {
     Loaded { is_isolated: bool },
@@ -107,6 +111,10 @@ fn attempt(
         Some(_) | None => {
             return Attempt::TooEarly("the API server cannot be watched; see 'weft status'");
         }
+    }
+
+    if name.is_some_and(|name| enforcer.source.compiler.has_container_rules(name)) {
+        return Attempt::Refused(CONTAINER_RULES.to_owned());
     }
 
     enforcer.source.add(id.clone(), interface);
