@@ -37,8 +37,10 @@ impl ProxyOptions {
 /// Whether the proxy's TCP ports use TLS.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum ProxyTls {
-    /// Use the TLS settings of the Docker Engine.
+    /// Use the TLS settings of the Docker Engine if it verifies clients, and otherwise serve nothing.
     #[default]
+    LikeVerifyingEngine,
+    /// Use the TLS settings of the Docker Engine, whatever they are.
     LikeEngine,
     /// Do not use TLS.
     Off,

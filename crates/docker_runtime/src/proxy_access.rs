@@ -1,7 +1,7 @@
 //! Access control for the proxy's TCP ports.
 //!
 //! Unless flags configure TLS, the ports copy Docker Engine's TLS settings. They are closed while those settings are
-//! unknown, because any client that reaches the Engine through them is root on this host.
+//! unknown or verify no client, because any client that reaches the Engine through them is root on this host.
 
 mod engine_tls;
 mod tls;
@@ -44,8 +44,8 @@ pub(crate) struct AccessTracker {
     current: watch::Sender<Access>,
     /// The Engine's Unix socket; `None` if it is reached by TCP.
     socket: Option<EngineSocket>,
-    /// Whether flags have set the policy.
-    is_fixed: bool,
+    /// Where the policy comes from.
+    mode: ProxyTls,
     /// A pidfd of the Engine process that the policy was copied from.
     engine: Option<OwnedFd>,
 }
@@ -79,11 +79,13 @@ impl AccessTracker {
         let (access, engine) = match tls {
             ProxyTls::Off => (Access::Plain, None),
             ProxyTls::On(options) => (Access::of(Some(options))?, None),
-            ProxyTls::LikeEngine => inspect(socket.clone()).await,
+            ProxyTls::LikeVerifyingEngine | ProxyTls::LikeEngine => {
+                inspect(socket.clone(), tls).await
+            }
         };
         let current = watch::Sender::new(access);
         Ok(Self {
-            is_fixed: *tls != ProxyTls::LikeEngine,
+            mode: tls.clone(),
             current,
             socket,
             engine,
@@ -96,7 +98,7 @@ impl AccessTracker {
 
     /// Updates the policy for as long as the proxy runs. Docker Engine changes its use of TLS only when it restarts.
     pub(crate) async fn run(mut self) -> Result<(), !> {
-        if self.is_fixed {
+        if matches!(self.mode, ProxyTls::Off | ProxyTls::On(_)) {
             return std::future::pending().await;
         }
         loop {
@@ -109,7 +111,7 @@ impl AccessTracker {
             }
 
             tokio::time::sleep(RETRY_PAUSE).await;
-            let (access, engine) = inspect(self.socket.clone()).await;
+            let (access, engine) = inspect(self.socket.clone(), &self.mode).await;
             self.engine = engine;
             // Each update closes the connections of clients, so an unchanged `Plain` is not sent again.
             if !matches!(
@@ -130,9 +132,18 @@ fn has_ended(process: &OwnedFd) -> bool {
 }
 
 /// Returns the access policy that matches Docker Engine's TLS settings, and a pidfd of the Engine's process.
-async fn inspect(socket: Option<EngineSocket>) -> (Access, Option<OwnedFd>) {
+async fn inspect(socket: Option<EngineSocket>, mode: &ProxyTls) -> (Access, Option<OwnedFd>) {
     let inspected = async {
         let engine = engine_tls::inspect(socket).await?;
+        let verifies_clients = engine
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.authority.is_some());
+        if !verifies_clients && *mode == ProxyTls::LikeVerifyingEngine {
+            let reason = "Docker Engine asks for no client certificates".to_owned();
+            return Ok((Access::Closed(reason), engine.process));
+        }
+
         let access = task::run_blocking(move || Access::of(engine.tls.as_ref())).await;
         anyhow::Ok((
             access.context("using Docker Engine's certificates")?,
@@ -157,7 +168,7 @@ impl TcpPorts {
         match &*self.access.borrow() {
             Access::Closed(reason) => {
                 let what = format!(
-                    "the Docker proxy refuses requests at {ports} until it knows Docker Engine's TLS settings: {reason}"
+                    "the Docker proxy refuses requests at {ports}, because it cannot verify clients: {reason}"
                 );
                 Some(Condition::new(Kind::ProxyPortClosed, what))
             }

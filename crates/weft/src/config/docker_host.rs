@@ -7,6 +7,7 @@ use std::process::Command;
 
 use anyhow::{Context, anyhow};
 use daemon::base::config::{Config, DEFAULT_DOCKER_ADDRESS};
+use docker::options::ProxyOptions;
 use docker_runtime::local_engine_tls;
 use linux::netlink::Netlink;
 
@@ -126,6 +127,14 @@ pub(crate) fn settle(program: CalledAs, verb: &str, args: &DaemonArgs, given: &G
     } else if is_weave_launch && proxy.is_some() && !given.has("H") {
         flags = tcp_proxy_flags(&host.unwrap_or_default(), args, given);
     }
+    if is_weave_launch
+        && !flags.iter().any(|flag| flag == "--tlsverify")
+        && copies_engine_tls(given)
+    {
+        let has_tcp_port =
+            !flags.is_empty() || proxy.as_ref().is_some_and(ProxyOptions::has_tcp_port);
+        flags.extend(has_tcp_port.then(|| "--tlsverify=false".to_owned()));
+    }
     if is_weave_launch && std::env::var_os(KEEP_ENTRYPOINT.name).is_none() {
         command.env(KEEP_ENTRYPOINT.name, "1");
     }
@@ -140,6 +149,12 @@ pub(crate) fn settle(program: CalledAs, verb: &str, args: &DaemonArgs, given: &G
     Err(anyhow::Error::from(error)
         .context("re-executing with the address of Docker Engine")
         .into())
+}
+
+/// Returns whether no flag decides about TLS on the proxy's TCP port. Weave Net then opens the port even if Docker
+/// Engine verifies no clients, for which Weft needs `--tlsverify=false`.
+pub(crate) fn copies_engine_tls(given: &Given) -> bool {
+    !given.has("tlsverify") && !given.is_on("tls") && !given.is_on("no-detect-tls")
 }
 
 /// Returns the flags that make the proxy listen on TCP too, at the IP address of the Engine's TCP

@@ -86,13 +86,15 @@ fn address(text: &String) -> Result<String, Failure> {
 }
 
 /// Returns the TLS mode of the proxy. Without TLS flags it copies that of Docker Engine, unless
-/// `--no-detect-tls` is set.
+/// `--no-detect-tls` is set. It copies a lack of verification only with `--tlsverify=false`.
 fn tls(flags: &TlsFlags, given: &Given) -> ProxyTls {
     if !flags.tls && !flags.tlsverify {
         return if flags.no_detect_tls {
             ProxyTls::Off
-        } else {
+        } else if given.has("tlsverify") {
             ProxyTls::LikeEngine
+        } else {
+            ProxyTls::LikeVerifyingEngine
         };
     }
 
@@ -142,7 +144,7 @@ mod tests {
         assert_eq!(options.listen, [SOCKET]);
         assert_eq!(
             (options.tls, options.wait_secs),
-            (ProxyTls::LikeEngine, None)
+            (ProxyTls::LikeVerifyingEngine, None)
         );
         assert!(options.names.is_some() && options.gives_unasked && options.rewrite_hosts);
         assert!(options.multicast_route && !options.rewrite_inspect);
@@ -152,7 +154,9 @@ mod tests {
     fn clients_are_verified_with_tlsverify_or_with_an_authority() {
         let verifies = |words: &[&str]| match read(words).expect("valid").tls {
             ProxyTls::On(options) => options.authority.is_some(),
-            ProxyTls::LikeEngine | ProxyTls::Off => panic!("{words:?} turn TLS on"),
+            ProxyTls::LikeVerifyingEngine | ProxyTls::LikeEngine | ProxyTls::Off => {
+                panic!("{words:?} turn TLS on")
+            }
         };
         assert!(verifies(&["--tlsverify"]) && verifies(&["--tls", "--tlscacert=/a"]));
         assert!(

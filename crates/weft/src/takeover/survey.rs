@@ -24,6 +24,7 @@ use crate::base::variables::{self, state_dir};
 use crate::cli::args::parse::{Given, PEERS, parse};
 use crate::cli::args::{TakeoverArgs, Verb};
 use crate::config;
+use crate::config::docker_host::copies_engine_tls;
 use crate::config::settings::{self, Passphrase};
 use crate::weave_net::router::Router;
 use crate::weave_net::units::{self, Unit};
@@ -373,6 +374,8 @@ pub(super) fn peer_name(
 fn settings_of(router: Option<&Router>, given: &Given, found: &[(&str, String)]) -> String {
     let mut text = SETTINGS_HEADER.to_owned();
     let is_in_container = router.is_some_and(|router| router.container.is_some());
+    let is_socket = |address: &String| address.starts_with('/') || address.starts_with("unix://");
+    let has_tcp_port = !given.values("H").iter().all(is_socket);
     for key in settings::all_keys() {
         let flag = key.flag.as_str();
         let given_values = given.values(&key.flag);
@@ -391,6 +394,9 @@ fn settings_of(router: Option<&Router>, given: &Given, found: &[(&str, String)])
             // The peers are imported from Weave Net's database into the state.
             (PEERS, _) => continue,
             ("resume", _) => vec!["true".to_owned()],
+            ("tlsverify", _) if has_tcp_port && copies_engine_tls(given) => {
+                vec!["false".to_owned()]
+            }
             // Weft runs directly on the host.
             ("host-root", _) if is_in_container => continue,
             ("docker-api", _)

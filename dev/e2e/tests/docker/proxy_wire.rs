@@ -71,7 +71,9 @@ fn the_proxy_socket_has_the_permissions_of_the_engines_socket() {
     let log = || std::fs::read_to_string(place.host.path("run/weft.log")).expect("a log");
     assert!(!log().contains("has no TLS"));
     place.host.weft(&["stop"]).ok();
-    place.host.launch(&["-H", "tcp://127.0.0.1:12375"]);
+    place
+        .host
+        .launch(&["-H", "tcp://127.0.0.1:12375", "--no-detect-tls"]);
     assert!(listening().contains("127.0.0.1:12375"));
     wait_until("the log warns of it", || log().contains("has no TLS"));
     assert_eq!(log().matches("has no TLS").count(), 1);
@@ -141,7 +143,7 @@ fn env_and_config_point_to_the_proxy_only_while_it_runs() {
     let unix = format!("unix://{}", socket.display());
     place
         .host
-        .launch(&["-H", &unix, "-H", "tcp://0.0.0.0:12375"]);
+        .launch(&["-H", &unix, "-H", "tcp://0.0.0.0:12375", "--no-detect-tls"]);
     let before = "tcp://127.0.0.1:2375";
     let tcp = "tcp://127.0.0.1:12375";
     let expected = format!("export DOCKER_HOST={tcp} ORIG_DOCKER_HOST={before}\n");
@@ -273,6 +275,12 @@ fn a_tcp_port_verifies_clients_while_the_engine_does_and_is_closed_while_that_is
     assert_eq!(get("http", ""), no_response);
     engine.stop();
     engine.start_again();
+    wait_until("the new settings to be read", || {
+        wait_trouble(&host, "proxy-port-closed").contains("no client certificates")
+    });
+    assert_eq!(statuses(), [no_response; 3]);
+
+    host.weft(&["config", "set", "tlsverify", "false"]).ok();
     wait_trouble(&host, "proxy-unauthenticated");
     assert_eq!(statuses(), ["200", no_response, no_response]);
 }
