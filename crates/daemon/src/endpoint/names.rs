@@ -1,11 +1,13 @@
 //! The DNS names of endpoints: registered with their addresses, removed with them, and restored at a start.
 
+mod removed;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use host::{EndpointId, TableEvent};
-use names::{AddError, AddName, Hostname, RemoveNames, RetainNames, SuspendNames};
+use names::{AddError, AddName, Hostname, RegistryEntry, RemoveNames, RetainNames, SuspendNames};
 use node::Register;
 use platform::store::Store;
 use platform::task;
@@ -16,6 +18,7 @@ use super::table::Table;
 use super::unnamed::Unnamed;
 use crate::cluster::driver::Handle;
 use crate::cluster::given_names;
+use removed::{RemovedName, RemovedNames};
 
 /// An endpoint, with the id under which the name table has its names.
 pub(super) struct NameOwner {
@@ -47,8 +50,8 @@ impl From<&EndpointId> for NameOwner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Adding {
     All,
-    /// Only the names that the owner did not have last time, so that reconciliation does not undo
-    /// `dns-remove`.
+    /// Only the names that the owner did not have last time, so that neither reconciliation nor a new daemon
+    /// undoes `dns-remove`.
     New,
     /// As `New`, for an address that the allocator holds under the id of a pair, or not at all.
     NewOfPair,
@@ -71,6 +74,7 @@ pub(super) struct Names {
     table: Table,
     /// The addresses that were attached with `--without-dns`.
     unnamed: Unnamed,
+    removed: RemovedNames,
 }
 
 impl Names {
@@ -79,7 +83,8 @@ impl Names {
             driver,
             is_enabled,
             table,
-            unnamed: Unnamed::load(store),
+            unnamed: Unnamed::load(Arc::clone(&store)),
+            removed: RemovedNames::load(store),
         }
     }
 
@@ -136,7 +141,10 @@ impl Names {
         for &address in addresses {
             let before = self.record_own_names(owner, address, Some(own.hostnames.clone()));
             for name in &own.hostnames {
-                let is_new = before.as_ref().is_none_or(|before| !before.contains(name));
+                let is_new = match &before {
+                    Some(before) => !before.contains(name),
+                    None => !self.removed.contains(id, address, name),
+                };
                 if (adding == Adding::All || is_new) && !self.unnamed.contains(id, address) {
                     let origin = if adding == Adding::NewOfPair {
                         Origin::Pair
@@ -192,6 +200,40 @@ impl Names {
         .await
     }
 
+    /// Like [`add_hostname`](Self::add_hostname), for a new daemon, which does not undo `dns-remove`.
+    pub(super) async fn restore_hostname(
+        &self,
+        owner: &NameOwner,
+        pid: u32,
+        addresses: &[Ipv4Addr],
+    ) -> Option<String> {
+        if !self.is_enabled {
+            return None;
+        }
+
+        let name = hostname_of(pid).await?;
+        let mut addresses = addresses.to_vec();
+        addresses.retain(|address| !self.removed.contains(&owner.ident, *address, &name));
+        self.register(&owner.ident, &name, &addresses, Origin::Own)
+            .await
+    }
+
+    /// Keeps the next daemon from registering these names again, until their owners are attached anew.
+    pub(super) async fn note_removed(&self, entries: &[RegistryEntry]) {
+        let removed = |entry: &RegistryEntry| {
+            RemovedName::new(&entry.container, entry.address, &entry.hostname)
+        };
+        self.removed
+            .add(entries.iter().map(removed).collect())
+            .await;
+    }
+
+    /// Undoes [`note_removed`](Self::note_removed) for a name that is added again.
+    pub(super) async fn note_added(&self, name: &AddName) {
+        let added = RemovedName::new(&name.container, name.address, &name.hostname);
+        self.removed.retain(|entry| *entry != added).await;
+    }
+
     /// Registers and stores a name that the user gave. Returns a warning if it cannot.
     pub(super) async fn add_alias(
         &self,
@@ -228,6 +270,7 @@ impl Names {
                 address,
                 is_manual,
             };
+            self.note_added(&add).await;
             let added = match origin {
                 Origin::Pair => self.driver.ask(add).await,
                 Origin::Own | Origin::User => self.driver.ask(Register(add)).await,
@@ -254,6 +297,9 @@ impl Names {
         })
         .await;
         self.record_own_names(owner, address, None);
+        self.removed
+            .retain(|entry| entry.owner != owner.ident || entry.address != address)
+            .await;
     }
 
     /// Removes all names of an endpoint.
@@ -286,6 +332,9 @@ impl Names {
         }
 
         self.unnamed.retain(|entry| present.contains(entry));
+        self.removed
+            .retain(|entry| present.contains(&(entry.owner.clone(), entry.address)))
+            .await;
         let names = match given_names::restore(store, present, keeps_extern) {
             Ok(names) => names,
             Err(error) => return tracing::warn!(%error, "cannot load the saved DNS names"),

@@ -88,6 +88,16 @@ impl Endpoints {
             .await;
     }
 
+    /// Records that the user has removed these DNS names, so that the next daemon does not restore them.
+    pub(crate) async fn note_removed_names(&self, entries: &[names::RegistryEntry]) {
+        self.steps.names.note_removed(entries).await;
+    }
+
+    /// Records that the user has added a DNS name, which may have been removed before.
+    pub(crate) async fn note_added_name(&self, name: &names::AddName) {
+        self.steps.names.note_added(name).await;
+    }
+
     /// Registers an endpoint's own names: those that its runtime reports, or else the host name of its process. After one
     /// timeout, the runtimes are not asked again.
     async fn restore_own_names(
@@ -113,7 +123,7 @@ impl Endpoints {
             match tokio::time::timeout(RUNTIME_TIMEOUT, self.runtimes.inspect(id)).await {
                 Ok(Ok(found)) => {
                     return names
-                        .assign(&owner, addresses, &found.names, Adding::All)
+                        .assign(&owner, addresses, &found.names, Adding::New)
                         .await;
                 }
                 Ok(Err(error)) => tracing::debug!(id, %error, "cannot inspect the container"),
@@ -122,7 +132,7 @@ impl Endpoints {
         }
 
         let pid = pid.filter(|_| !is_named_later)?;
-        names.add_hostname(&owner, pid, addresses).await
+        names.restore_hostname(&owner, pid, addresses).await
     }
 }
 

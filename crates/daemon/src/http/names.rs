@@ -21,6 +21,7 @@ use wire::Cidr;
 use super::attach::locate;
 use super::error::{Answer, Body, Refusal};
 use super::state::{Api, Shared};
+use crate::cluster::driver::Stopped;
 use crate::cluster::given_names::EXTERN;
 use crate::endpoint::{ADDRESSES_MAX, Endpoint, hostname_of};
 
@@ -233,10 +234,39 @@ async fn delete_matching(
 }
 
 async fn delete(app: &Api, remove: RemoveNames) -> Response {
-    match app.driver.ask(remove).await {
+    match remove_for_good(app, remove).await {
         Ok(_) => StatusCode::NO_CONTENT.into_response(),
         Err(error) => failure(503, &error),
     }
+}
+
+/// Removes names so that they do not return with the next daemon, and returns their number.
+async fn remove_for_good(
+    app: &Api,
+    request: RemoveNames,
+) -> Result<Result<usize, names::AddError>, Stopped> {
+    let wanted = request.clone();
+    let is_match = move |entry: &RegistryEntry| {
+        entry.tombstone == 0
+            && wanted.container.as_deref() == Some(&entry.container)
+            && wanted
+                .address
+                .is_none_or(|address| address == entry.address)
+            && wanted
+                .hostname
+                .as_ref()
+                .is_none_or(|name| name.folded() == entry.hostname.folded())
+    };
+    let matching = app
+        .status
+        .names(|names| Vec::from_iter(names.entries().into_iter().filter(is_match)));
+    let matching = matching.await?.unwrap_or_default();
+
+    let removed = app.driver.ask(request).await?;
+    if removed.is_ok() {
+        app.endpoints.note_removed_names(&matching).await;
+    }
+    Ok(removed)
 }
 
 /// The owner of the names in a request: its id, its addresses in the network, and its own host name.
@@ -338,6 +368,7 @@ async fn add_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Names>
             address,
             is_manual: request.hostname.is_some(),
         };
+        app.endpoints.note_added_name(&add).await;
         let is_own = holder.addresses.contains(&address);
         let added = if is_own {
             app.driver.ask(Register(add)).await
@@ -376,7 +407,7 @@ async fn remove_names(State(app): Shared, body: Body<NameRequest>) -> Answer<Nam
             container: Some(holder.ident.clone()),
             address: Some(address),
         };
-        match app.driver.ask(remove).await {
+        match remove_for_good(&app, remove).await {
             Ok(Ok(removed)) => count += removed,
             Ok(Err(names::AddError::NotSaved(reason))) => return Err(Refusal::not_saved(reason)),
             Ok(Err(refusal)) => return Err(Refusal::bad(refusal.to_string())),

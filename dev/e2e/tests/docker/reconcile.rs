@@ -62,6 +62,16 @@ fn a_removed_name_stays_away_and_no_name_outlives_its_address() {
     shell.wait(NAMES, "gone hand web");
     shell.run("weft dns-remove web -h gone; docker rename web web2; docker restart -t 0 hand");
     shell.wait(NAMES, "web2");
+
+    shell.run("px run -d --name proxied box; weft dns-remove proxied");
+    for command in ["weft reload", "weft stop; launch"] {
+        shell.run(command);
+        shell.wait(NAMES, "web2");
+    }
+    shell.run("docker restart -t 0 web2 proxied");
+    shell.wait(NAMES, "gone proxied web2");
+    shell.run("weft reload");
+    shell.wait(NAMES, "gone proxied web2");
 }
 
 #[test]
