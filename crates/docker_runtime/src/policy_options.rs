@@ -9,8 +9,8 @@ use docker::rewrite::Image;
 use parking_lot::Mutex;
 use platform::task;
 use policy::containers::{
-    EGRESS, INGRESS, KEYS, Keys, OTHER_NETWORKS, UNBOUND, has_rule_list, resembles_key,
-    resembles_label, select_keys,
+    EGRESS, INGRESS, KEYS, Keys, OTHER_NETWORKS, UNBOUND, has_rule_list, resembles_label,
+    select_keys,
 };
 use report::health::{Condition, Kind};
 use wire::quote::printable;
@@ -127,11 +127,10 @@ impl Findings {
         plugin: &Plugin,
         dns_servers: &[SocketAddr],
     ) {
-        let restricts_dns = container.endpoints.iter().any(|endpoint| {
-            let mut keys = endpoint.options.clone().unwrap_or_default();
-            keys.retain(|key, _| resembles_key(key));
-            plugin.needs_own_dns(&endpoint.network, keys)
-        });
+        let restricts_dns = container
+            .endpoints
+            .iter()
+            .any(|endpoint| plugin.needs_own_dns(endpoint));
         if !restricts_dns || !uses_other_resolver(container, dns_servers).await {
             return self.forget(&container.id);
         }

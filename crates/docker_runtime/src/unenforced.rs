@@ -18,7 +18,8 @@ use crate::libnetwork::Plugin;
 use crate::policy_options::find_image;
 
 /// The conditions that this module reports.
-const KINDS: [Kind; 3] = [
+const KINDS: [Kind; 4] = [
+    Kind::PolicyBypassed,
     Kind::PolicyLabelIgnored,
     Kind::PolicyRulesLost,
     Kind::HealthCheckMissing,
@@ -108,6 +109,9 @@ impl LateCheck {
         if let Some(fault) = self.find_ignored_option(container).await? {
             return Ok(Some(fault));
         }
+        if let Some(fault) = self.find_open_network(container).await? {
+            return Ok(Some(fault));
+        }
 
         if container.requires_health()
             && container.health.is_none()
@@ -145,6 +149,31 @@ impl LateCheck {
             }
             if let Err(loss) = plugin.check_own_rules(&container.id, endpoint) {
                 return Ok(Some(Fault::new(Kind::PolicyRulesLost, loss)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Looks for a network that leads past a container's egress rules. Network policy cuts off a bridge network at the
+    /// host's end of its veth pair, but other drivers leave no such end on the host.
+    async fn find_open_network(&self, container: &Container) -> Result<Option<Fault>, DockerError> {
+        let endpoints = &container.endpoints;
+        let is_confined = |plugin: &Plugin| {
+            endpoints
+                .iter()
+                .any(|endpoint| plugin.must_be_only_network(endpoint))
+        };
+        if !self.plugin.as_deref().is_some_and(is_confined) {
+            return Ok(None);
+        }
+
+        for endpoint in endpoints {
+            if !self.is_own_network(&endpoint.network).await?
+                && self.docker.network(&endpoint.network).await?.driver != "bridge"
+            {
+                let name = printable(&endpoint.network_name);
+                let what = format!("has egress rules, and the network {name} leads past them");
+                return Ok(Some(Fault::new(Kind::PolicyBypassed, what)));
             }
         }
         Ok(None)

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use docker::container::Endpoint;
 use docker::network::{GATEWAY_NETWORK, Network};
-use policy::containers::{Keys, resembles_key, resembles_label, select_network_keys};
+use policy::containers::{Keys, Options, resembles_key, resembles_label, select_network_keys};
 use report::health::{Condition, Kind};
 use serde::{Deserialize, Serialize};
 use wire::quote::printable;
@@ -59,6 +59,11 @@ impl NetworkPolicy {
             None => Ok(()),
         }
     }
+}
+
+/// Returns whether a network of another driver would lead past rules that are enforced.
+pub(super) fn forbids_other_drivers(options: &Options) -> bool {
+    !options.without_audited_rules().tolerates(None)
 }
 
 /// Names a label or an IPAM option of a network that is meant as an option of policy.
@@ -126,16 +131,34 @@ impl Plugin {
         Ok(policy)
     }
 
-    /// Returns whether an endpoint with these options must use Weft's DNS server. That is so if its enforced rules restrict DNS
-    /// queries, which another server would not enforce.
-    pub(crate) fn needs_own_dns(&self, network: &str, mut keys: Keys) -> bool {
-        let Some(network) = self.policies.lock().networks.get(network).cloned() else {
-            return false;
-        };
+    /// Returns the options of an endpoint with those of its network, and whether that is internal. Returns `None` if the
+    /// network is not Weft's, or the options are invalid.
+    fn options_of(&self, endpoint: &Endpoint) -> Option<(Options, bool)> {
+        let network = self
+            .policies
+            .lock()
+            .networks
+            .get(&endpoint.network)
+            .cloned()?;
+        let mut keys = endpoint.options.clone().unwrap_or_default();
+        keys.retain(|key, _| resembles_key(key));
         keys.extend(network.keys);
 
-        let options = self.endpoints.check_policy(&keys);
-        !network.is_internal && options.is_ok_and(|options| options.restricts_lookups())
+        let options = self.endpoints.check_policy(&keys).ok()?;
+        Some((options, network.is_internal))
+    }
+
+    /// Returns whether an endpoint must use Weft's DNS server. That is so if its enforced rules restrict DNS queries,
+    /// which another server would not enforce.
+    pub(crate) fn needs_own_dns(&self, endpoint: &Endpoint) -> bool {
+        self.options_of(endpoint)
+            .is_some_and(|(options, is_internal)| !is_internal && options.restricts_lookups())
+    }
+
+    /// Returns whether a network of another driver would lead past the rules of an endpoint.
+    pub(crate) fn must_be_only_network(&self, endpoint: &Endpoint) -> bool {
+        self.options_of(endpoint)
+            .is_some_and(|(options, _)| forbids_other_drivers(&options))
     }
 
     /// Records the rules that a container has on one of its networks. The error describes their loss.

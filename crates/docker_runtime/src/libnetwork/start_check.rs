@@ -24,7 +24,7 @@ use wire::quote::printable;
 
 use super::drivers::Plugin;
 use super::messages::EndpointRequest;
-use super::network_policies::NetworkPolicy;
+use super::network_policies::{NetworkPolicy, forbids_other_drivers};
 use crate::client::{DockerError, ListEntry};
 use crate::policy_options::{labels_for_policy, select_labels};
 
@@ -269,9 +269,4 @@ impl Plugin {
         }
         Ok(Some(refusal))
     }
-}
-
-/// Returns whether a network of another driver would lead past rules that are enforced.
-fn forbids_other_drivers(options: &Options) -> bool {
-    !options.without_audited_rules().tolerates(None)
 }

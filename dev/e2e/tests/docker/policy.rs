@@ -373,6 +373,16 @@ fn rules_that_have_no_effect_or_can_be_bypassed_are_reported() {
         .ok();
     engine.docker(&["network", "connect", "bridge", "two"]);
     assert!(wait_trouble(host, "policy-bypassed").contains("two has rules, but its interface eth"));
+
+    host.shell(
+        "docker network disconnect bridge two; ip link add card0 type veth peer name card1; ip link set card0 up
+        docker network create -d macvlan -o parent=card0 lan; docker network connect lan two",
+    )
+    .ok();
+    wait_until("the container to be stopped", || {
+        wait_trouble(host, "policy-bypassed").contains("two was stopped")
+    });
+    assert_eq!(engine.docker(&["ps", "-q"]).trim(), "");
 }
 
 #[test]
