@@ -158,7 +158,7 @@ fn refuse_ignored_settings_without_policy(shell: &Shell) {
 
     shell.run("docker run -d --name alone --net none -l weft.ingress=none box");
     shell.fails("weft attach alone", "does not enforce");
-    shell.run("docker run -d --name inherits ruled");
+    shell.run("docker run -d --name inherits ruled sleep 1000");
     shell.fails(
         "docker network connect shop inherits",
         "driver-opt=weft.ingress",
