@@ -108,6 +108,9 @@ pub struct ExposeRequest {
     pub addresses: Vec<String>,
     /// Whether traffic between the subnet and the rest of the world is masqueraded.
     pub masquerade: bool,
+    /// Whether every machine may route into the subnet through this host, as after `weave expose`, unless `expose-to` is set.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub open: bool,
     /// Whether to wait indefinitely for addresses, instead of five seconds each.
     #[serde(default)]
     pub wait: bool,

@@ -7,6 +7,7 @@
 
 mod checks;
 mod environment;
+mod exposed;
 mod families;
 mod ipv6;
 mod published_ports;
@@ -32,19 +33,15 @@ use platform::clock;
 use platform::store::{Store, StoreError};
 use platform::task::Tasks;
 use report::health::{Condition, Kind};
-use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch as news};
 use wire::{Cidr, IpFamilies, Ipv6Prefix};
 
 pub(crate) use environment::{BridgeSource, follow};
+pub(crate) use exposed::{EXPOSED, ExposedRecord, Exposure, IMPORTED};
 pub(crate) use families::Families;
 use watch::NotificationSummary;
 pub use watch::watch;
 
-/// The store key of the exposed addresses.
-pub(crate) const EXPOSED: &str = "exposed";
-/// The store key of the exposed addresses that only serve as gateways.
-const GATEWAYS: &str = "gateways";
 /// The capacity of the host thread's job queue.
 const JOBS_MAX: usize = 64;
 /// The maximum number of reconcile passes during set-up. Each pass may enable further changes in the next.
@@ -73,21 +70,6 @@ pub struct HostConfig {
     pub services: TrafficSettings,
 }
 
-/// The stored form of an exposed address.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ExposedRecord {
-    pub(crate) address: String,
-    pub(crate) masquerade: bool,
-}
-
-fn exposed_records(exposed: &BTreeMap<Cidr, bool>) -> Vec<ExposedRecord> {
-    let record = |(cidr, &masquerade): (&Cidr, &bool)| ExposedRecord {
-        address: cidr.to_string(),
-        masquerade,
-    };
-    exposed.iter().map(record).collect()
-}
-
 /// Why an operation on the host's network configuration failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HostError {
@@ -105,6 +87,9 @@ pub enum HostError {
         /// The underlying error.
         cause: ApplyError,
     },
+    /// The rules that protect an exposed subnet could not be loaded.
+    #[error("cannot load the firewall rules that keep other machines from the containers: {0}")]
+    Unprotected(#[from] linux::netfilter::nft::NftError),
     /// A network namespace could not be used.
     #[error(transparent)]
     Netns(#[from] linux::netns::NetnsError),
@@ -173,6 +158,7 @@ impl HostError {
             ),
             Self::Bridge(_)
             | Self::SetUp { .. }
+            | Self::Unprotected(_)
             | Self::Link(_)
             | Self::PrefixOverlaps { .. }
             | Self::Store(_)
@@ -279,31 +265,10 @@ impl Host {
         }
 
         let containers = Containers::default();
-        let stored: Vec<ExposedRecord> = store.get(EXPOSED)?.unwrap_or_default();
-        let mut exposed: BTreeMap<Cidr, bool> = stored
-            .iter()
-            .filter_map(|record| Some((record.address.parse().ok()?, record.masquerade)))
-            .collect();
-        if linux::network::bridge::bridge_state(&bridge.name)?.is_some() {
-            for cidr in linux::network::expose::exposed_addresses(&bridge.name)? {
-                // Like Weave Net, treat any other address on the bridge as exposed.
-                if cidr.address().is_ipv4() {
-                    exposed.entry(cidr).or_insert(true);
-                }
-            }
-        }
-
-        for cidr in exposed.keys() {
-            tracing::info!(address = %cidr, bridge = ?bridge.name, "re-exposing address");
-        }
-
-        let mut kernel = Kernel::new(ports, services, containers.clone());
-        let gateways: Vec<IpAddr> = store.get(GATEWAYS)?.unwrap_or_default();
-        kernel.gateway_only_addresses.extend(gateways);
-
+        let kernel = Kernel::new(ports, services, containers.clone());
         let mut host = Self {
             store,
-            exposed,
+            exposed: BTreeMap::new(),
             families: Families::new(families),
             desired: Desired {
                 bridge,
@@ -330,6 +295,7 @@ impl Host {
             plugged: news::Sender::default(),
         };
 
+        host.restore_exposed()?;
         host.check_prefix()?;
         if !linux::socket::inherited::is_handover_pending() {
             host.set_up()?;
@@ -558,81 +524,10 @@ impl Host {
         self.troubles.clone()
     }
 
-    /// Gives the host an address in a subnet of the network.
-    pub fn expose(&mut self, cidr: Cidr, masquerade: bool) -> Result<(), HostError> {
-        if self.kernel.gateway_only_addresses.remove(&cidr.address()) {
-            self.store
-                .put_eventually(GATEWAYS, &self.kernel.gateway_only_addresses);
-        }
-        self.add_exposed(cidr, masquerade)
-    }
-
-    /// Gives the host an address through which containers reach other networks. It admits no connections from those networks.
-    pub fn expose_as_gateway(&mut self, cidr: Cidr) -> Result<(), HostError> {
-        let exposed = &self.exposed;
-        self.kernel
-            .gateway_only_addresses
-            .retain(|gateway| exposed.keys().any(|cidr| cidr.address() == *gateway));
-        self.kernel.gateway_only_addresses.insert(cidr.address());
-        self.store
-            .put(GATEWAYS, &self.kernel.gateway_only_addresses)?;
-        self.add_exposed(cidr, true)
-    }
-
-    /// Returns the addresses that the host has only as a gateway.
-    pub fn gateways(&self) -> Vec<Cidr> {
-        let mut gateways = self.exposed();
-        gateways.retain(|cidr| self.kernel.gateway_only_addresses.contains(&cidr.address()));
-        gateways
-    }
-
-    fn add_exposed(&mut self, cidr: Cidr, masquerade: bool) -> Result<(), HostError> {
-        // The address may be there already, with another prefix length.
-        let mut known = self.exposed.keys();
-        let known = known.find(|known| known.address() == cidr.address());
-        let key = *known.unwrap_or(&cidr);
-
-        let mut exposed = self.exposed.clone();
-        exposed.insert(key, masquerade);
-        self.store.put(EXPOSED, &exposed_records(&exposed))?;
-
-        if let Err(error) = linux::network::expose::expose(&self.desired.bridge.name, cidr) {
-            self.save_exposed();
-            return Err(error.into());
-        }
-
-        self.exposed = exposed;
-        self.add_derived_addresses();
-        self.update_firewall();
-        Ok(())
-    }
-
     /// Makes another bridge part of the network.
     pub fn attach_bridge(&mut self, other: &str) -> Result<(), HostError> {
         linux::network::bridge_link::attach(&self.desired.bridge.name, other)?;
         tracing::info!(bridge = other, "attached");
-        self.update_firewall();
-        Ok(())
-    }
-
-    /// Removes an exposed address from the host.
-    pub fn hide(&mut self, cidr: Cidr) -> Result<(), HostError> {
-        match linux::network::expose::hide(&self.desired.bridge.name, cidr) {
-            // Without a bridge, the address is already gone.
-            Ok(_) | Err(BridgeError::NoBridge(_)) => {}
-            Err(error) => return Err(error.into()),
-        }
-
-        self.exposed
-            .retain(|known, _| known.address() != cidr.address());
-        self.save_exposed();
-        self.add_derived_addresses();
-
-        match self.remove_stale_addresses(self.families.configured.prefix()) {
-            Ok(()) | Err(HostError::Bridge(BridgeError::NoBridge(_))) => {}
-            Err(error) => return Err(error),
-        }
-
         self.update_firewall();
         Ok(())
     }
@@ -676,23 +571,6 @@ impl Host {
     /// Turns forwarding on for containers alone, if it is off. Returns whether it was off.
     pub(crate) fn enable_forwarding(&mut self, family: Family) -> std::io::Result<bool> {
         self.kernel.enable_forwarding(family)
-    }
-
-    /// Returns the host's exposed addresses.
-    pub fn exposed(&self) -> Vec<Cidr> {
-        self.exposed.keys().copied().collect()
-    }
-
-    /// Returns the exposed addresses and the IPv6 addresses that are derived from them.
-    pub fn addresses(&self) -> Vec<Cidr> {
-        let all = self.desired.exposed.keys().copied();
-        all.filter(|cidr| !cidr.is_link_local() || self.exposed.contains_key(cidr))
-            .collect()
-    }
-
-    fn save_exposed(&self) {
-        self.store
-            .put_eventually(EXPOSED, &exposed_records(&self.exposed));
     }
 
     /// Returns the MAC address of the bridge.

@@ -7,13 +7,15 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use host::{Change, Desired, Link, LinkKind, Observed, Property, Rules};
 use rustix::rand::GetRandomFlags;
-use wire::Ipv6Prefix;
+use wire::{Cidr, Ipv6Prefix};
 
 use crate::container::attach::{self, AttachError};
 use crate::container::sandbox_reconcile::{Containers, RepairError};
 use crate::firewall::{Firewall, RequiredTraffic, TrafficSettings};
 use crate::netfilter::keeper;
-use crate::netfilter::nft::{self, BlockedPorts, Exposed, HostRules, NftError, Transit};
+use crate::netfilter::nft::{
+    self, Access, Audience, BlockedPorts, Exposed, HostRules, NftError, Transit,
+};
 use crate::netfilter::tables::{self, ECHO, HOST};
 use crate::netlink::{LinkError, LinkProperty, Netlink, check_name};
 use crate::network::bridge::{self, BridgeConfig, BridgeError, require_bridge};
@@ -37,6 +39,10 @@ pub struct FirewallConfig {
     pub preserves_client_ip: bool,
     /// Whether the rules of containers are enforced.
     pub has_container_policy: bool,
+    /// The other machines that may route to exposed subnets and query the DNS server.
+    pub sources: BTreeSet<Cidr>,
+    /// The bridge of another network in the same Kubernetes cluster, whose pods may route to Weft's.
+    pub pod_bridge: Option<String>,
 }
 
 /// The inputs of Weft's firewall table that change at run time: the peers' addresses and Docker's bridges.
@@ -57,10 +63,10 @@ pub struct FirewallInputs {
 /// Reads and changes the host's bridge, ports and firewall, in the network namespace of the calling thread.
 #[derive(Debug)]
 pub struct Kernel {
-    /// The host's addresses on the bridge that exist only as containers' gateways. New connections that are routed
-    /// from other interfaces into their subnets are dropped, unless they go to a published port (DNAT) or to a subnet
-    /// that is also exposed in the ordinary way.
+    /// The host's addresses on the bridge that exist only as containers' gateways.
     pub gateway_only_addresses: BTreeSet<IpAddr>,
+    /// The addresses that were exposed as Weave Net does it: to every machine, unless [`FirewallConfig::sources`] names some.
+    pub open_addresses: BTreeSet<IpAddr>,
     /// The prefix of the containers' IPv6 addresses, if they get any.
     pub ipv6_prefix: Option<Ipv6Prefix>,
     /// Whether Weft publishes ports without container policy.
@@ -118,6 +124,7 @@ impl Kernel {
             docker_bridge: None,
             blocked_ports: BlockedPorts::default(),
             exposed: Vec::new(),
+            access: Access::default(),
             attached_bridge_subnets: BTreeSet::new(),
             preserves_client_ip: config.preserves_client_ip,
             allocation_subnet: traffic_settings.subnet,
@@ -128,6 +135,7 @@ impl Kernel {
         };
         Self {
             gateway_only_addresses: BTreeSet::new(),
+            open_addresses: BTreeSet::new(),
             ipv6_prefix: None,
             has_published_ports: false,
             config,
@@ -198,6 +206,63 @@ impl Kernel {
         }
     }
 
+    /// Returns the host's addresses in the network, each with who may route into its subnet.
+    fn exposed(&self, desired: &Desired) -> Vec<Exposed> {
+        let audience = |cidr: Cidr| {
+            let is_in = |addresses: &BTreeSet<IpAddr>| {
+                addresses.iter().any(|address| cidr.stands_for(*address))
+            };
+            if is_in(&self.gateway_only_addresses) {
+                Audience::Nobody
+            } else if is_in(&self.open_addresses) && self.config.sources.is_empty() {
+                Audience::Everybody
+            } else {
+                Audience::Sources
+            }
+        };
+
+        desired
+            .exposed
+            .iter()
+            .filter(|(cidr, _)| !cidr.is_link_local())
+            .map(|(&cidr, &masquerade)| Exposed {
+                cidr,
+                masquerade,
+                audience: audience(cidr),
+            })
+            .collect()
+    }
+
+    /// Returns the addresses at which the DNS server may listen. `addresses` are those of the host's bridges, by interface index.
+    fn dns_servers(
+        &self,
+        desired: &Desired,
+        links: &[Link],
+        addresses: &[(u32, Cidr)],
+    ) -> BTreeSet<SocketAddr> {
+        let Some(server) = self.traffic_settings.dns else {
+            return BTreeSet::new();
+        };
+        if self.traffic_settings.is_dns_address_fixed {
+            return BTreeSet::from([server]);
+        }
+
+        let index_of = |name: &String| Some(links.iter().find(|link| link.name == *name)?.index);
+        let own_bridge = index_of(&desired.bridge.name);
+        let docker_bridge = self.config.docker_bridge.as_ref().and_then(index_of);
+        let present = addresses.iter().filter_map(|(index, cidr)| {
+            let is_served =
+                Some(*index) == own_bridge || Some(*index) == docker_bridge && !cidr.is_ipv6();
+            is_served.then_some(cidr)
+        });
+
+        present
+            .chain(desired.exposed.keys())
+            .filter(|cidr| !cidr.is_link_local())
+            .map(|cidr| SocketAddr::new(cidr.address(), server.port()))
+            .collect()
+    }
+
     /// Pins the MAC address of Docker's bridge whenever that bridge is new or has been recreated, so that it does not
     /// change with the bridge's ports.
     pub fn pin_docker_mac(&mut self, observed: &Observed) {
@@ -245,7 +310,12 @@ impl Kernel {
             control_port: self.config.control_port,
             docker_bridge: self.config.docker_bridge.clone(),
             blocked_ports: self.blocked_ports(&mut netlink, bridge, &links),
-            exposed: exposed(desired, &self.gateway_only_addresses),
+            exposed: self.exposed(desired),
+            access: Access {
+                sources: self.config.sources.clone(),
+                pod_bridge: self.config.pod_bridge.clone(),
+                dns_servers: self.dns_servers(desired, &links, &addresses),
+            },
             preserves_client_ip: self.config.preserves_client_ip,
             allocation_subnet: self.traffic_settings.subnet,
             ipv6_prefix: self.ipv6_prefix,
@@ -382,6 +452,15 @@ impl Kernel {
         loaded
     }
 
+    /// Loads the host's table as [`Self::observe`] last derived it, unless it is in place. An address must not be added to the
+    /// bridge before that, because other machines could route to its subnet.
+    pub fn require_host_table(&mut self) -> Result<(), NftError> {
+        match keeper::state(HOST) {
+            Rules::Missing | Rules::Outdated => self.repair_table(HOST.name),
+            Rules::InPlace | Rules::Unseen => Ok(()),
+        }
+    }
+
     /// Returns whether the bridge has not been created, deleted or replaced since `observed` was read.
     pub fn is_same_bridge(&self, desired: &Desired, observed: &Observed) -> bool {
         let name = &desired.bridge.name;
@@ -406,6 +485,7 @@ impl Kernel {
                 guard,
             } => self.containers.repair(*index, addresses, *guard)?,
             Change::AddAddress(cidr) => {
+                self.require_host_table()?;
                 expose::expose(&desired.bridge.name, *cidr)?;
             }
             Change::LoadTable(name) => self.repair_table(name)?,
@@ -511,18 +591,4 @@ fn is_docker_bridge_name(name: &str) -> bool {
         && id
             .bytes()
             .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
-}
-
-fn exposed(desired: &Desired, gateways: &BTreeSet<IpAddr>) -> Vec<Exposed> {
-    let exposed = desired
-        .exposed
-        .iter()
-        .filter(|(cidr, _)| !cidr.is_link_local());
-    exposed
-        .map(|(&cidr, &masquerade)| Exposed {
-            cidr,
-            masquerade,
-            is_gateway_only: gateways.iter().any(|gateway| cidr.stands_for(*gateway)),
-        })
-        .collect()
 }

@@ -287,6 +287,7 @@ impl<'a> Options<'a> {
             fastdp: wants_fastdp && mtu(flags)? <= FASTDP_MTU_BYTES_MAX,
             kernel_wireguard: kernel_wireguard()?,
             restart_grace: None,
+            expose_to: expose_to(&flags.expose_to)?,
             keeps_clients: flags.no_masq_local,
             enforces_policy: self.args.policy.for_containers,
             counts_flows: self.args.policy.flows,
@@ -444,6 +445,19 @@ fn shared_labels(text: &str) -> Vec<String> {
     prefixes.map(str::to_owned).collect()
 }
 
+fn expose_to(text: &str) -> Result<Vec<Cidr>, Failure> {
+    text.split(',')
+        .map(str::trim)
+        .filter(|part| !part.is_empty())
+        .map(|part| {
+            part.parse().map(Cidr::to_canonical).map_err(|_| {
+                let fix = "give a subnet such as 192.0.2.0/24, or 192.0.2.7/32 for one machine";
+                Failure::exit(1, format!("invalid --expose-to {part:?}: {fix}"))
+            })
+        })
+        .collect()
+}
+
 fn trusted_subnets(text: &str) -> Result<Vec<Cidr>, Failure> {
     text.split(',')
         .map(str::trim)
@@ -539,6 +553,11 @@ mod tests {
                 .contains("in conjunction with --resume")
         );
         assert_eq!(refusal(&["--port=65535"]).0, 1);
+        let (_, text) = refusal(&["--expose-to=10.0.0.0/8,192.0.2.7"]);
+        assert!(
+            text.starts_with("invalid --expose-to \"192.0.2.7\""),
+            "{text}"
+        );
         assert_eq!(refusal(&["--mtu=20"]).0, 1);
     }
 

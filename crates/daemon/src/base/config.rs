@@ -217,6 +217,8 @@ pub struct HostOptions {
     pub mac_table_size: Option<u32>,
     /// How long the kernel keeps forwarding to a neighbour whose daemon has ended, if that is not the default.
     pub restart_grace: Option<Duration>,
+    /// The other machines that may route to exposed subnets and query the DNS server.
+    pub expose_to: Vec<Cidr>,
     /// Whether connections to published ports keep their client's address.
     pub keeps_clients: bool,
     /// Whether the rules of containers are enforced.
@@ -322,6 +324,7 @@ pub(crate) mod samples {
             arp_answers: true,
             mac_table_size: None,
             restart_grace: None,
+            expose_to: Vec::new(),
             keeps_clients: false,
             enforces_policy: false,
             counts_flows: false,

@@ -13,6 +13,7 @@ use super::refresh::Refresh;
 use super::request::Request;
 use super::runtime::OwnNames;
 use super::sandbox::OpenSandbox;
+use crate::host::Exposure;
 
 /// One operation on an endpoint.
 #[derive(Debug)]
@@ -32,8 +33,7 @@ pub(super) enum Operation {
     /// Puts addresses on the bridge.
     Expose {
         request: Request,
-        /// Whether traffic that leaves the subnet is masqueraded.
-        masquerade: bool,
+        exposure: Exposure,
     },
     /// Takes addresses off a sandbox's interface and releases them. The interface goes with the last one.
     Detach(Arc<OpenSandbox>, Vec<Wanted>),

@@ -32,7 +32,7 @@ use super::steps::Steps;
 use super::table::Changes;
 use super::worker::Workers;
 use crate::cluster::driver::Handle;
-use crate::host::{Families, HostError, HostHandle};
+use crate::host::{Exposure, Families, HostError, HostHandle};
 
 /// The most addresses that one request may name, and that get DNS names for one interface at a start.
 pub(crate) const ADDRESSES_MAX: usize = 256;
@@ -340,27 +340,33 @@ impl Endpoints {
         Ok(self.run(&id, Operation::Detach(sandbox, addresses)).await?)
     }
 
-    /// Gives the host itself addresses and names, on the bridge.
-    pub async fn expose(
+    /// Gives the host itself masqueraded addresses and names, on the bridge. An address that it has already stays open to the same machines.
+    pub async fn expose(&self, request: Request) -> Result<EndpointResult, AddressError> {
+        let exposure = Exposure {
+            masquerade: true,
+            is_open: None,
+        };
+        self.expose_as(request, exposure).await
+    }
+
+    /// Like [`expose`](Self::expose), as an operator has asked for it.
+    pub(crate) async fn expose_as(
         &self,
         request: Request,
-        masquerade: bool,
+        exposure: Exposure,
     ) -> Result<EndpointResult, AddressError> {
-        let expose = Operation::Expose {
-            request,
-            masquerade,
-        };
-        self.run(&EndpointId::Bridge, expose).await
+        self.run(&EndpointId::Bridge, Operation::Expose { request, exposure })
+            .await
     }
 
     /// Puts an address that the caller has allocated on the bridge. Returns it with the prefix length that it has there.
     pub(crate) async fn expose_allocated(
         &self,
         cidr: Cidr,
-        masquerade: bool,
+        exposure: Exposure,
     ) -> Result<Cidr, HostError> {
         let exposed = self.steps.host.call(move |host| {
-            host.expose(cidr, masquerade)?;
+            host.expose(cidr, exposure)?;
             let mut addresses = host.exposed().into_iter();
             Ok(addresses
                 .find(|known| known.address() == cidr.address())

@@ -129,7 +129,7 @@ impl Host {
 /// Returns the exposed addresses with their derived IPv6 addresses and a link-local address.
 /// Without a link-local address, the host cannot do neighbour discovery for the packets that it
 /// forwards.
-fn with_derived(
+pub(super) fn with_derived(
     exposed: &BTreeMap<Cidr, bool>,
     prefix: Option<Ipv6Prefix>,
 ) -> BTreeMap<Cidr, bool> {

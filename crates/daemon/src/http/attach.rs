@@ -23,6 +23,7 @@ use crate::endpoint::{
     ADDRESSES_MAX, AddressError, Confinement, Endpoint, EndpointResult, Endpoints, Request,
     Sandbox, Target, TargetError, Wanted,
 };
+use crate::host::Exposure;
 
 /// How many characters of a container id are shown.
 const SHORT_ID_CHARS: usize = 12;
@@ -139,7 +140,11 @@ async fn expose(State(app): Shared, body: Body<ExposeRequest>) -> Answer<Address
         ..request(&app, &body.addresses, body.wait)?
     };
 
-    let exposed = app.endpoints.expose(request, body.masquerade).await?;
+    let exposure = Exposure {
+        masquerade: body.masquerade,
+        is_open: Some(body.open),
+    };
+    let exposed = app.endpoints.expose_as(request, exposure).await?;
     let families = app
         .endpoints
         .families()
@@ -186,7 +191,11 @@ async fn expose_allocated(
         };
     }
 
-    match app.endpoints.expose_allocated(cidr, !skip_nat).await {
+    let exposure = Exposure {
+        masquerade: !skip_nat,
+        is_open: Some(true),
+    };
+    match app.endpoints.expose_allocated(cidr, exposure).await {
         Ok(addresses) => {
             tracing::info!(%addresses, "exposed");
             StatusCode::NO_CONTENT.into_response()

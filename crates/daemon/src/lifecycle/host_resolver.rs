@@ -92,7 +92,7 @@ async fn expose(endpoints: &Endpoints) -> anyhow::Result<()> {
     let (_, addresses) = endpoints.bridge().await?;
     if addresses.is_empty() {
         let request = Request::new(vec![Wanted::In(None)], WaitPolicy::Short);
-        let exposed = endpoints.expose(request, true).await;
+        let exposed = endpoints.expose(request).await;
         exposed.context("the host got no address in the network")?;
     }
     Ok(())

@@ -24,15 +24,12 @@ use crate::cluster::driver::DIRECT_PEERS;
 use crate::cluster::given_names;
 pub use crate::cluster::given_names::EXTERN;
 use crate::endpoint::unnamed;
-use crate::host::{EXPOSED, ExposedRecord};
+use crate::host::{EXPOSED, ExposedRecord, IMPORTED};
 use crate::state::peer_name::PEER_NAME;
 use crate::state::reset::has_state;
 
 /// The size limit of the database, far above any real size.
 pub const DATABASE_BYTES_MAX: usize = 256 << 20;
-
-/// Name of the record with the [digests](digest) of the imported database and of the state right after the import.
-const IMPORTED: &str = "imported";
 
 /// Which side has changed the ring or the addresses since the import.
 #[derive(Debug, Clone, Copy, Default)]
@@ -85,6 +82,7 @@ impl RouterState {
         let exposed = self.unmasqueraded.iter().map(|address| ExposedRecord {
             address: address.clone(),
             masquerade: false,
+            is_open: None,
         });
         batch.put(EXPOSED, &Vec::from_iter(exposed));
     }
@@ -119,6 +117,8 @@ pub fn read_database(path: &Path, allocates: bool) -> anyhow::Result<(Database, 
 
 /// Creates this peer's state from the database, unless it was already imported. `directories` are where containers find
 /// the wait program, each paired with the name of the Weft directory that it corresponds to.
+///
+/// The record [`IMPORTED`] gets the [digests](digest) of the database and of the state right after the import.
 pub fn import(
     state_dir: &Path,
     name: PeerName,

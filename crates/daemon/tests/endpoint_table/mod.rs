@@ -78,7 +78,7 @@ async fn operate(
         }
         9 if is_set => drop(
             endpoints
-                .expose(request(Wanted::In(None)), true)
+                .expose(request(Wanted::In(None)))
                 .await
                 .expect("one is free"),
         ),

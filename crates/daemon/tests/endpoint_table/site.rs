@@ -106,6 +106,8 @@ impl Site {
                 blocked_udp: BTreeSet::from([6783]),
                 preserves_client_ip: false,
                 has_container_policy: false,
+                sources: BTreeSet::new(),
+                pod_bridge: None,
             },
             services: linux::firewall::TrafficSettings::default(),
         };

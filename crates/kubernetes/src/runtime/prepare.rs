@@ -161,7 +161,7 @@ impl Kubernetes {
         );
 
         let request = Request::new(self.expose.clone(), WaitPolicy::Short);
-        let exposed = endpoints.expose(request, true).await.map_err(|error| {
+        let exposed = endpoints.expose(request).await.map_err(|error| {
             // The allocator's error says only that this peer is an observer. Prefer the reason why there is no ring
             // yet.
             self.ring_wait

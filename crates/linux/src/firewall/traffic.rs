@@ -19,6 +19,8 @@ pub struct TrafficSettings {
     /// Where Weft's DNS server listens, if it is on. An unspecified IP address means the host's addresses on the
     /// bridges.
     pub dns: Option<SocketAddr>,
+    /// Whether the operator chose that address, so that an unspecified one means every address of the host.
+    pub is_dns_address_fixed: bool,
     /// The subnet that containers get their addresses from by default.
     pub subnet: Option<Cidr>,
     /// The UDP port of the VXLAN packets inside WireGuard.

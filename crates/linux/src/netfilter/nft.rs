@@ -3,6 +3,7 @@
 //! Everything that Weft filters or translates is in tables of its own, each replaced by one transaction of `nft -f -`.
 //! Rendering is pure and tested by its text; `nft(8)` describes the language.
 
+mod access;
 mod echo;
 mod multicast;
 
@@ -20,6 +21,7 @@ use super::tables::{HOST, SCRATCH};
 use crate::netlink::nftables::{Nftables, Transaction, delete_tables};
 use crate::network::forwarding::Family;
 use crate::system::program;
+pub use access::{Access, Audience};
 pub(crate) use echo::render_echo_filter;
 pub(crate) use multicast::{
     delete_multicast_filter, has_multicast_filter, render_filter_removal, render_multicast_filter,
@@ -38,6 +40,8 @@ pub struct HostRules {
     pub blocked_ports: BlockedPorts,
     /// The host's own addresses on the bridge, each with how its subnet is masqueraded and filtered.
     pub exposed: Vec<Exposed>,
+    /// Who else may reach those subnets and the DNS server.
+    pub access: Access,
     /// The IPv4 subnets of the bridges that `attach-bridge` has connected.
     pub attached_bridge_subnets: BTreeSet<Cidr>,
     /// Whether connections from other machines that were translated to a container's address keep their source address.
@@ -102,9 +106,8 @@ pub struct Exposed {
     pub cidr: Cidr,
     /// Whether traffic between the subnet and other networks is masqueraded.
     pub masquerade: bool,
-    /// Whether the address exists only as the containers' gateway, so that other networks reach its subnet only
-    /// through published ports.
-    pub is_gateway_only: bool,
+    /// Who may route into the subnet.
+    pub audience: Audience,
 }
 
 /// Why nftables rules could not be loaded.
@@ -137,6 +140,7 @@ impl HostRules {
             }
         }
 
+        self.render_access_chains(&mut text);
         self.render_input(&mut text);
         self.render_forward(&mut text);
         self.render_transit(&mut text);
@@ -192,6 +196,8 @@ impl HostRules {
                 format_args!("iifname \"{bridge}\" ip6 daddr fe80::/10 meta l4proto != 58 drop"),
             );
         }
+
+        self.render_dns_jumps(text);
         close_chain(text);
     }
 
@@ -226,9 +232,6 @@ impl HostRules {
             );
         }
 
-        self.render_gateways(text, "ip");
-        self.render_gateways(text, "ip6");
-
         let peers = &self.blocked_ports.peers;
         for (family, is_in_family) in [
             ("ip", SocketAddr::is_ipv4 as fn(&SocketAddr) -> bool),
@@ -259,6 +262,8 @@ impl HostRules {
                 format_args!("{leaving} meta l4proto {{ tcp, udp }} th dport {ports} drop"),
             );
         }
+
+        self.render_inbound_jump(text);
         close_chain(text);
     }
 
@@ -291,35 +296,6 @@ impl HostRules {
             );
         }
         close_chain(text);
-    }
-
-    /// Drops new connections from other interfaces to the subnets in which the host is only a gateway, except to
-    /// published ports.
-    fn render_gateways(&self, text: &mut String, family: &str) {
-        let subnets = |is_gateway_only: bool| {
-            let exposed = self
-                .exposed
-                .iter()
-                .filter(|address| address.cidr.is_ipv6() == (family == "ip6"));
-            let exposed = exposed.filter(|address| address.is_gateway_only == is_gateway_only);
-            BTreeSet::from_iter(exposed.map(|address| address.cidr.network()))
-        };
-        let except_exposed = String::from_iter(
-            subnets(false)
-                .iter()
-                .map(|subnet| format!("{family} daddr != {subnet} ")),
-        );
-
-        let bridge = &self.bridge;
-        for subnet in subnets(true) {
-            rule(
-                text,
-                format_args!(
-                    "iifname != \"{bridge}\" oifname \"{bridge}\" {family} daddr {subnet} {except_exposed}\
-                     ct state new ct status & dnat == 0 drop"
-                ),
-            );
-        }
     }
 
     /// Docker masquerades traffic from its subnet that leaves by any other bridge. Only the first translation of a
@@ -669,7 +645,7 @@ mod tests {
         Exposed {
             cidr: cidr.parse().unwrap(),
             masquerade,
-            is_gateway_only: false,
+            audience: Audience::Sources,
         }
     }
 
@@ -681,6 +657,7 @@ mod tests {
             docker_bridge: Some("docker0".to_owned()),
             blocked_ports: guarded,
             exposed,
+            access: Access::default(),
             attached_bridge_subnets: BTreeSet::new(),
             preserves_client_ip: false,
             allocation_subnet: None,
@@ -706,14 +683,35 @@ mod tests {
             exposed("10.2.2.5/24", false),
             exposed("fd00::1/64", true),
         ];
-        let text = rules(guarded, subnets).render();
-        assert_eq!(text, include_str!("../../testdata/host_rules.nft"));
+        let mut rules = rules(guarded, subnets);
+        rules.exposed.push(Exposed {
+            audience: Audience::Nobody,
+            ..exposed("10.2.2.129/25", false)
+        });
+        rules.access = Access {
+            sources: ["192.0.2.0/24", "fd02::/64"]
+                .map(|source| source.parse().unwrap())
+                .into(),
+            pod_bridge: Some("cni0".to_owned()),
+            dns_servers: ["10.2.1.5:53", "127.0.0.1:53", "[::]:5353"]
+                .map(|server| server.parse().unwrap())
+                .into(),
+        };
+        assert_eq!(
+            rules.render(),
+            include_str!("../../testdata/host_rules.nft")
+        );
     }
 
     #[test]
     fn without_peers_or_exposure_there_are_no_empty_sets() {
-        let text = rules(BlockedPorts::default(), vec![exposed("10.2.1.5/24", false)]).render();
-        assert_eq!(text.matches(" drop").count(), 2, "{text}");
+        let open = Exposed {
+            audience: Audience::Everybody,
+            ..exposed("10.2.1.5/24", false)
+        };
+        let text = rules(BlockedPorts::default(), vec![open]).render();
+        assert_eq!(text.matches("drop").count(), 2, "{text}");
+        assert!(!text.contains("ct st"), "{text}");
         assert!(text.contains("tcp dport 6784"));
     }
 }

@@ -23,7 +23,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
     let exposed = exposed.iter().map(|&(a, masquerade)| Exposed {
         cidr: cidr(a),
         masquerade,
-        is_gateway_only: false,
+        audience: nft::Audience::Everybody,
     });
     HostRules {
         ipv6_prefix: None,
@@ -32,6 +32,7 @@ fn rules(exposed: &[(&str, bool)]) -> HostRules {
         docker_bridge: None,
         blocked_ports: BlockedPorts::default(),
         exposed: exposed.collect(),
+        access: nft::Access::default(),
         attached_bridge_subnets: [].into(),
         preserves_client_ip: false,
         has_container_policy: false,

@@ -88,6 +88,7 @@ pub(crate) fn expose(client: &Client, args: ExposeArgs) -> Outcome {
         hostname: client.qualified(args.hostname)?,
         addresses: args.addresses,
         masquerade: !args.without_masquerade,
+        open: client.program == CalledAs::Weave,
         wait: args.wait.wait,
     };
     change(

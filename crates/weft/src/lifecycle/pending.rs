@@ -38,7 +38,7 @@ impl Pending {
         let is_on = self.key.json(&self.next) == true;
         match self.key.flag.as_str() {
             "password-file" if !self.next.is_empty() => self.next.clone(),
-            "secondary-password-file" => self.next.clone(),
+            "secondary-password-file" | "expose-to" => self.next.clone(),
             "no-encryption" if !is_on => self.next.clone(),
             "policy" if is_on => self.next.clone(),
             "trusted-subnets" => {

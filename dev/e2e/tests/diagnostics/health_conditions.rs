@@ -183,6 +183,10 @@ fn a_firewall_that_cannot_be_put_right_is_named_until_it_can() {
     wait_trouble(&host, "firewall-not-ours");
     wait_trouble(&host, "flows-unavailable");
 
+    // Without the rules, other machines could route to an exposed subnet.
+    assert_ne!(host.weft(&["expose"]).code, 0);
+    assert_eq!(host.namespace.ip(&["-4", "address", "show", "weave"]), "");
+
     std::fs::remove_file(&broken).expect("ours");
     wait_over(&host, "firewall-not-ours");
     wait_over(&host, "flows-unavailable");

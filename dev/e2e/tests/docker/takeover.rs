@@ -125,6 +125,14 @@ impl Place {
         self.engine.wait_ping("web", "10.40.0.1");
     }
 
+    /// Checks that an address which Weave Net has exposed stays open to other machines.
+    fn assert_routes_for_everybody(&self) {
+        let outside = self.lab.host("outside");
+        self.lab.network("192.168.78", &[&self.host, &outside]);
+        outside.shell("ip route add default via 192.168.78.1").ok();
+        lab::traffic::wait_ping(&outside.namespace, WEB);
+    }
+
     fn assert_is_weave_net(&self) {
         assert_eq!(
             (self.router().as_str(), self.host.daemon_pid()),
@@ -171,6 +179,7 @@ fn a_takeover_keeps_containers_attached_and_they_restart_after_weave_net_is_remo
 
     place.takeover("--yes --json").ok();
     place.assert_is_weft();
+    place.assert_routes_for_everybody();
     assert_eq!(
         (interface(), host.namespace.index("weave")),
         (before, bridge)

@@ -21,7 +21,7 @@ use crate::endpoint::request::Request;
 use crate::endpoint::routing::Routing;
 use crate::endpoint::sandbox::OpenSandbox;
 use crate::endpoint::veth::Veths;
-use crate::host::{Host, HostError};
+use crate::host::{Exposure, Host, HostError};
 
 /// How long a sandbox waits for an address before it gets a placeholder interface without one.
 const PLACEHOLDER_DELAY: Duration = Duration::from_millis(300);
@@ -135,9 +135,9 @@ impl Steps {
         let (mut performed, placement) = if let Operation::Attach(sandbox, _) = operation {
             let attached = self.attach(id, sandbox, request, cidrs).await;
             (attached, Some(Placement::Interface))
-        } else if let Operation::Expose { masquerade, .. } = operation {
+        } else if let Operation::Expose { exposure, .. } = operation {
             (
-                self.expose(cidrs, *masquerade).await,
+                self.expose(cidrs, *exposure).await,
                 Some(Placement::Interface),
             )
         } else if let Operation::Reserve(sandbox, _) = operation
@@ -338,11 +338,11 @@ impl Steps {
         Ok((routing, warnings))
     }
 
-    async fn expose(&self, cidrs: &[Ipv4Cidr], masquerade: bool) -> Performed {
+    async fn expose(&self, cidrs: &[Ipv4Cidr], exposure: Exposure) -> Performed {
         let cidrs = cidrs.to_vec();
         let expose = move |host: &mut Host| {
             for cidr in cidrs {
-                if let Err(error) = host.expose(cidr.into(), masquerade) {
+                if let Err(error) = host.expose(cidr.into(), exposure) {
                     return Ok(Performed::not_configured(error, &host.exposed()));
                 }
             }

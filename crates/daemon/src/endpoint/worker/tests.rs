@@ -52,7 +52,10 @@ fn claim(request: Request) -> Operation {
 fn expose(request: Request) -> Operation {
     Operation::Expose {
         request,
-        masquerade: false,
+        exposure: crate::host::Exposure {
+            masquerade: false,
+            is_open: None,
+        },
     }
 }
 

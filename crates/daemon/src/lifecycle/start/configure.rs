@@ -17,6 +17,9 @@ use crate::cluster::links::Descriptors;
 use crate::cluster::{data_plane, passphrases};
 use crate::host::HostConfig;
 
+/// The bridge of the pods that have not moved to Weft yet (docs/migrating-from-flannel.md).
+const FLANNEL_BRIDGE: &str = "cni0";
+
 pub(super) fn node_config(mesh: &MeshOptions, name: PeerName) -> node::Config {
     tracing::info!(%name, nickname = mesh.nickname, "our name");
     let mut config = MeshConfig::new(name, mesh.nickname.clone());
@@ -92,13 +95,20 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
             calls_ip6tables: is_filtered && host.families.prefix().is_some(),
         },
         families: host.families,
-        ports: ports_blocked_for_containers(mesh, host, http),
+        ports: linux::kernel::FirewallConfig {
+            pod_bridge: config
+                .orchestration
+                .is_some()
+                .then(|| FLANNEL_BRIDGE.to_owned()),
+            ..ports_blocked_for_containers(mesh, host, http)
+        },
         services: linux::firewall::TrafficSettings {
             vxlan_port: overlay::kind::Kind::Fastdp.port(mesh.port),
             dns: config
                 .dns
                 .as_ref()
                 .map(|dns| dns.listen.unwrap_or_else(|| ([0; 4], 53).into())),
+            is_dns_address_fixed: config.dns.as_ref().is_some_and(|dns| dns.listen.is_some()),
             subnet: config
                 .ipam
                 .as_ref()

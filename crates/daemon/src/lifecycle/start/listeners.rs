@@ -12,6 +12,7 @@ use platform::http::listen;
 use platform::net::{bind_error, mesh_bind_error};
 use platform::task::{Task, Tasks};
 use report::health::advice::Advice;
+use wire::Cidr;
 
 use crate::base::config::{self, Config, HostOptions, HttpOptions, MeshOptions};
 use crate::cluster::links;
@@ -149,6 +150,8 @@ pub(super) fn ports_blocked_for_containers(
         control_port: control,
         preserves_client_ip: host.keeps_clients,
         has_container_policy: host.enforces_policy,
+        sources: host.expose_to.iter().map(Cidr::network).collect(),
+        pod_bridge: None,
         blocked_tcp: tcp.filter(|port| *port != 0).collect(),
         blocked_udp: [0, 1, 2]
             .map(|offset| mesh.port.saturating_add(offset))

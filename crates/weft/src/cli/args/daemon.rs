@@ -326,6 +326,15 @@ pub(crate) struct HostFlags {
     #[arg(long, value_name = "COUNT")]
     #[arg(add = Setting(Reload::Applies, Sharing::Local))]
     pub(crate) mac_table_size: Option<u32>,
+    /// Let machines in these subnets route through this host to the subnets in which it is exposed, and query its DNS server [default: none].
+    #[arg(
+        long,
+        value_name = "CIDR,...",
+        default_value = "",
+        hide_default_value = true
+    )]
+    #[arg(add = Setting(Reload::Applies, Sharing::Local))]
+    pub(crate) expose_to: String,
     /// Keep the client's address on connections that this host forwards to one of its containers by DNAT, such as those to a Kubernetes NodePort.
     #[arg(long)]
     #[arg(add = Setting(Reload::Applies, Sharing::Local))]

@@ -85,7 +85,7 @@ fn a_loop_between_the_bridges_of_two_hosts_causes_no_storm() {
 #[ignore = "needs root"]
 fn routed_traffic_does_not_trigger_loop_detection() {
     let Some(lab) = Lab::plain() else { return };
-    let (hosts, [a, _b]) = pair_with(&lab, &["--no-arp-answers"]);
+    let (hosts, [a, _b]) = pair_with(&lab, &["--no-arp-answers", "--expose-to=192.168.78.0/24"]);
     hosts[0].weft(&["expose", "10.32.0.254/24"]).ok();
     let outside = lab.host("outside");
     lab.network("192.168.78", &[&hosts[0], &outside]);

@@ -34,31 +34,6 @@ fn each_subnet_gets_its_own_gateway_and_dns_server_in_any_order() {
     assert!(!owners(&site.host).contains(&"weave:gateway".to_owned()));
 }
 
-#[test]
-#[ignore = "needs root"]
-fn other_machines_reach_containers_only_after_an_explicit_expose() {
-    let Some(site) = Site::new(&[]) else { return };
-    let outside = site.lab.host("outside");
-    site.lab.network("192.168.78", &[&site.host, &outside]);
-    outside
-        .namespace
-        .ip(&["route", "add", "10.32.0.0/12", "via", "192.168.78.1"]);
-    let sandbox = site.sandbox("web");
-    let added = site.call("ADD", &sandbox, &config(&json!({})));
-    let ping = || {
-        outside
-            .namespace
-            .try_run("ping", &["-c", "1", "-W", "1", address(&added)])
-    };
-    for _ in 0..2 {
-        wait_ping(&sandbox.namespace, "192.168.78.2");
-        assert!(ping().is_err());
-        site.host.weft(&["reload"]).ok();
-    }
-    site.host.weft(&["expose"]).ok();
-    wait_ping(&outside.namespace, address(&added));
-}
-
 /// Until the host is exposed, Weft's DNS server tries to listen on 127.0.0.1.
 #[test]
 #[ignore = "needs root"]

@@ -130,8 +130,6 @@ fn check_servers(site: &Site, pods: [&Pod; 3]) {
 /// Shows that the cluster and the checks are right. The stand-in stays for [`move_to_weft`].
 pub(super) fn services_work_on_the_reference_plugins(site: &Site) {
     set_up_nodes(site);
-    let route = ["route", "add", RANGE, "via", &site.nodes[0].address(0)];
-    site.outside.namespace.ip(&route);
     let workload = Workload::start(site);
     for mode in ["iptables", "nftables"] {
         for node in &site.cluster.nodes {

@@ -33,8 +33,7 @@ const CHECKS: &str = "
     outside  n1:30009      b1  outside  Local node port
     a1       n2:8080       n2  n1       pod to another node
     outside  n1:9090       b1  outside  host port
-    a1       n1:9090       b1  *        pod to host port
-    outside  a2:8080       a2  *        routed through n1 to a pod elsewhere";
+    a1       n1:9090       b1  *        pod to host port";
 
 /// Pods and Services. Servers in the pods and on node n2 answer with their name and the client's address.
 pub(super) struct Workload {
@@ -153,6 +152,15 @@ impl Workload {
             .set_proxy_mode("nftables")
             .expect("kube-proxy restarts");
         self.check(site, "nftables");
+
+        let outside = &site.outside.namespace;
+        let range = site.by_family("10.32.0.0/12", "fd32::a20:0/108");
+        let node = site.cluster.stack.address(&site.nodes[0]);
+        outside.ip(&["route", "replace", range, "via", &node]);
+        for pod in self.pods_on_two_nodes() {
+            let routed = ask(outside, "tcp", (&pod.address, PORT), b"");
+            assert!(routed.is_err(), "a node routes to {}", pod.address);
+        }
     }
 
     /// Returns the namespace and the address of a pod or machine.
@@ -178,8 +186,6 @@ impl Workload {
             self.find(site, name)
                 .map_or_else(|| service_address(site, name), |found| found.1)
         };
-        let range = site.by_family("10.32.0.0/12", "fd32::a20:0/108");
-        outside.ip(&["route", "replace", range, "via", &address("n1")]);
         for line in CHECKS.lines().skip(1) {
             let mut words = line.split([' ', ':']).filter(|word| !word.is_empty());
             let [from, host, port, server, client] =

@@ -235,6 +235,7 @@ fn a_containers_address_is_not_routed_in_from_elsewhere_but_other_bridges_may_us
     let db = site.guest(0, "db", &["--ingress", "web 192.168.0.0/16"]);
     let (web, server) = (site.guest(0, "web", &[]), Server::new(&db, 80));
     let (target, claimed) = (db.addresses[0], web.addresses[0]);
+    host.weft(&["config", "set", "expose-to", "0.0.0.0/0"]).ok();
     host.weft(&["expose", "--without-masquerade"]).ok();
     db.ip(&["route", "add", "default", "via", &lab::names::server(host)]);
     host.shell(&format!(
