@@ -11,6 +11,7 @@ mod exposed;
 mod families;
 mod ipv6;
 mod published_ports;
+mod stranded;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,10 +65,19 @@ pub struct HostConfig {
     pub bridge: host::Bridge,
     /// The address families that containers get.
     pub families: IpFamilies,
+    /// The allocation range, unless allocation is off.
+    pub range: Option<Cidr>,
     /// The ports that the firewall protects.
     pub ports: FirewallConfig,
     /// What other programs' firewalls must pass.
     pub services: TrafficSettings,
+}
+
+/// The MTU of the bridge before and after the start of this daemon.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MtuChange {
+    pub(crate) former_bytes: Option<u32>,
+    pub(crate) current_bytes: u32,
 }
 
 /// Why an operation on the host's network configuration failed.
@@ -241,6 +251,12 @@ pub struct Host {
     /// The names of all bridges, and the number of ports on Weft's.
     bridges: BTreeSet<String>,
     port_count: usize,
+    /// The MTU that the bridge had before this daemon, if it existed.
+    former_mtu_bytes: Option<u32>,
+    /// The default subnets of earlier allocation ranges.
+    former_subnets: BTreeSet<Cidr>,
+    /// The conditions for the containers that the last reconcile pass found cut off.
+    stranded: Vec<Condition>,
     /// The health conditions that the reconciler has found.
     troubles: Troubles,
     containers: Containers,
@@ -256,6 +272,7 @@ impl Host {
         let HostConfig {
             bridge,
             families,
+            range,
             ports,
             services,
         } = config;
@@ -263,6 +280,12 @@ impl Host {
             // If the module cannot be loaded, network policy and flow recording report that.
             linux::netfilter::bridge_netfilter::load();
         }
+
+        let former_bridge = linux::network::bridge::bridge_state(&bridge.name)?;
+        let former_subnets = match range.zip(services.subnet) {
+            Some((range, subnet)) => stranded::former_subnets(&store, range, subnet)?,
+            None => BTreeSet::new(),
+        };
 
         let containers = Containers::default();
         let kernel = Kernel::new(ports, services, containers.clone());
@@ -286,6 +309,9 @@ impl Host {
             is_scan_failing: false,
             bridges: BTreeSet::new(),
             port_count: 0,
+            former_mtu_bytes: former_bridge.map(|state| state.link.mtu_bytes),
+            former_subnets,
+            stranded: Vec::new(),
             troubles: Troubles::default(),
             containers,
             inside: CheckState {
@@ -309,6 +335,14 @@ impl Host {
         containers
             .flat_map(|container| &container.addresses)
             .map(|cidr| cidr.address())
+    }
+
+    /// Returns the MTU that the bridge had before this daemon, if it existed, and the one that it has now.
+    pub(crate) const fn mtu_change(&self) -> MtuChange {
+        MtuChange {
+            former_bytes: self.former_mtu_bytes,
+            current_bytes: self.desired.bridge.mtu_bytes,
+        }
     }
 
     /// Attaches the data plane's ports to the bridge and keeps them attached.
@@ -361,6 +395,7 @@ impl Host {
         let observed = self.kernel.observe(&self.desired, check_firewall)?;
         self.publish_plugged(&observed);
         self.note_bridges(&observed);
+        self.stranded = self.find_stranded(&observed);
         self.kernel.pin_docker_mac(&observed);
 
         let found = differences(&self.desired, &observed);
@@ -515,6 +550,7 @@ impl Host {
         if self.port_count >= PORTS_MAX {
             conditions.push(Condition::new(Kind::BridgeFull, LinkError::BridgeFull));
         }
+        conditions.extend(self.stranded.iter().cloned());
         conditions.extend(self.ipv6_condition());
         self.troubles.set(conditions);
     }

@@ -188,6 +188,8 @@ pub struct TunnelStatus {
     pub drops_gso_batches: bool,
     /// The name of the tunnel that takes over while the daemon of either end is down, if the one in use needs them.
     pub standby: Option<&'static str>,
+    /// Whether both ends have such a tunnel, but it does not work.
+    pub is_standby_broken: bool,
     /// When the peer was last heard, and the round-trip time.
     pub liveness: TunnelLiveness,
     /// The name of the tunnel that the round-trip time is for: the one in use, unless that gets no acknowledgements.
@@ -811,6 +813,7 @@ impl Connection {
             mtu_bytes: carrier.as_ref().map_or(0, TunnelParams::mtu_bytes),
             reason: self.selector.reason(),
             standby: self.selector.standby_kind().map(Kind::name),
+            is_standby_broken: self.selector.is_standby_broken(),
             drops_gso_batches: self.selector.drops_gso_batches(),
             liveness: self.selector.liveness(),
             rtt_tunnel: self.selector.rtt_kind().map_or("none", Kind::name),

@@ -438,6 +438,13 @@ impl PathSelector {
         Some(self.entries[self.standby_of(self.best?)?].kind)
     }
 
+    /// Returns whether sleeve works and carries the traffic, while the standby that both ends have for it does not work.
+    pub fn is_standby_broken(&self) -> bool {
+        let carrier = self.best.map(|best| &self.entries[best]);
+        carrier.is_some_and(|entry| entry.kind == Kind::Sleeve && entry.health.established)
+            && self.entries.iter().any(Entry::is_broken_standby)
+    }
+
     /// Returns why the selected tunnel was chosen.
     pub fn reason(&self) -> SelectionReason {
         if self.is_silent && self.best.is_some() {

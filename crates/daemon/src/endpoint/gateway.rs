@@ -1,11 +1,13 @@
 //! Makes this host the gateway and DNS server of an endpoint.
 
 use std::future::pending;
+use std::net::IpAddr;
 
 use host::{EndpointId, Placement};
 use ipam::address::Subnet;
 use ipam::{Order, Refusal, WaitPolicy};
 use linux::network::forwarding::{Family, Scope};
+use platform::task;
 use tokio::sync::Mutex;
 use wire::{Cidr, IpFamilies, Ipv4Cidr};
 
@@ -50,7 +52,7 @@ impl Endpoints {
 }
 
 impl Steps {
-    /// Returns those of the host's `addresses` through which the endpoints of a runtime route.
+    /// Returns those of the host's `addresses` that containers on this host need as their gateway.
     pub(super) async fn gateways_in_use(
         &self,
         addresses: &[Cidr],
@@ -64,13 +66,39 @@ impl Steps {
         for holding in self.allocator.holdings().await?.unwrap_or_default() {
             let record = self.records.get(&holding.id).await;
             let own = IpFamilies::Ipv4.addresses(&holding.cidrs);
-            gateways
-                .extend(record.and_then(|record| Routing::new(&record, &own, &exposed).gateway));
+            let gateway = record.and_then(|record| Routing::new(&record, &own, &exposed).gateway);
+            gateways.extend(gateway.map(IpAddr::V4));
         }
 
+        // A container with egress rules may have no route, and need the address only for its DNS server.
+        let for_rules = match self.gate.for_containers() {
+            Some(_) => self.host.call(|host| Ok(host.gateways())).await?,
+            None => Vec::new(),
+        };
+
+        // Containers of Docker networks and of `weft attach` have no record, so their routes are read.
+        let veths = self.veths.clone();
+        let find = move || {
+            for container in veths.attachments().unwrap_or_default() {
+                let routes = container.routes().unwrap_or_default();
+                gateways.extend(routes.iter().filter_map(|route| route.gateway));
+
+                let is_in_subnet = |gateway: &&Cidr| {
+                    let mut own = container.addresses.iter();
+                    own.any(|own| own.network() == gateway.network())
+                };
+                gateways.extend(for_rules.iter().filter(is_in_subnet).map(Cidr::address));
+            }
+            gateways
+        };
+        let gateways = task::run_blocking(find).await;
+
+        let prefix = self.host.families.configured.prefix();
         let is_gateway = |cidr: &Cidr| {
-            cidr.ipv4()
-                .is_some_and(|cidr| gateways.contains(&cidr.address()))
+            let derived = prefix.zip(cidr.ipv4());
+            let derived = derived.map(|(prefix, cidr)| prefix.address(cidr.address()));
+            gateways.contains(&cidr.address())
+                || derived.is_some_and(|address| gateways.contains(&address.into()))
         };
         Ok(addresses.iter().copied().filter(is_gateway).collect())
     }

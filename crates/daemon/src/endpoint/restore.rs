@@ -22,7 +22,7 @@ use super::routing::Routing;
 use super::runtime::Runtimes;
 use super::table::Table;
 use super::veth::{self, Veths};
-use crate::host::{HostError, HostHandle};
+use crate::host::{HostError, HostHandle, MtuChange};
 
 /// The name of the record in which older Weft versions stored the owner of each interface, by its host end.
 const OLD_TAGS: &str = "attachments";
@@ -110,9 +110,9 @@ impl Restorer {
             }
         }
 
-        let (exposed, has_had_prefix) = self
+        let (exposed, has_had_prefix, mtu) = self
             .host
-            .call(|host| Ok((host.exposed(), host.has_had_prefix()?)))
+            .call(|host| Ok((host.exposed(), host.has_had_prefix()?, host.mtu_change())))
             .await?;
 
         let veths = self.veths.clone();
@@ -120,7 +120,8 @@ impl Restorer {
         let (mut in_use, left_out) = task::run_blocking(move || {
             let mut in_use = Vec::new();
             let mut left_out = 0;
-            for (attachment, label) in found {
+            for (mut attachment, label) in found {
+                follow_mtu(&mut attachment, &label, mtu);
                 let (accepted, rest) = accepted_addresses(&attachment, &label, &held, families);
                 left_out += rest;
                 // Addresses that a container added itself are not adopted, so it may remove them again.
@@ -298,6 +299,24 @@ impl Restorer {
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }
+        }
+    }
+}
+
+/// Gives an interface the MTU of the bridge, unless it has a smaller one of its own choice. Otherwise large packets would be
+/// lost without an ICMP error.
+fn follow_mtu(attachment: &mut Attachment, label: &IfaliasTag, bridge: MtuChange) {
+    let own_bytes = attachment.mtu_bytes;
+    let mtu = bridge.current_bytes;
+    let is_own_choice = own_bytes < mtu && Some(own_bytes) != bridge.former_bytes;
+    if own_bytes == mtu || is_own_choice {
+        return;
+    }
+
+    match attachment.set_mtu(mtu) {
+        Ok(()) => tracing::info!(%label, mtu, "changed the MTU of a container"),
+        Err(error) => {
+            tracing::warn!(%label, mtu, %error, "cannot change the MTU of a container; restart it")
         }
     }
 }

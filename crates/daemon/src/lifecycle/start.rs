@@ -5,6 +5,7 @@
 mod assemble;
 mod configure;
 mod encryption;
+mod former_bridge;
 mod fresh;
 mod guards;
 mod listeners;

@@ -36,8 +36,27 @@ pub(crate) fn of_node(status: &NodeStatus, removed: &BTreeSet<IpAddr>) -> Vec<Co
                 .iter()
                 .flat_map(super::passphrase::conditions),
         )
+        .chain(of_standbys(status))
         .chain(skews.map(of_clock))
         .collect()
+}
+
+/// Returns a condition for each neighbour to which the standby does not work.
+fn of_standbys(status: &NodeStatus) -> impl Iterator<Item = Condition> {
+    let broken = status
+        .tunnels
+        .iter()
+        .filter(|tunnel| tunnel.is_standby_broken);
+    broken.filter_map(|tunnel| {
+        let mut connections = status.mesh.connections.iter();
+        let connection = connections.find(|connection| connection.link == tunnel.link)?;
+        let name = connection.remote;
+        let nickname = &connection.remote_nickname;
+        let what = format!(
+            "the kernel's WireGuard gets no answer from {name}({nickname}), so traffic to that host's containers stops while either daemon is down"
+        );
+        Some(Condition::new(Kind::StandbyBlocked, printable(&what)).about(name))
+    })
 }
 
 fn of_addresses(status: &IpamStatus) -> Vec<Condition> {

@@ -104,6 +104,7 @@ pub(crate) fn node(encryption: bool) -> NodeStatus {
             reason: SelectionReason::OnlyCommon,
             drops_gso_batches: false,
             standby: None,
+            is_standby_broken: false,
             liveness: overlay::liveness::TunnelLiveness::default(),
             rtt_tunnel: "sleeve",
             loss: overlay::loss::LinkLoss::default(),

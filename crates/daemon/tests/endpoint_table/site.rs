@@ -91,6 +91,7 @@ impl Site {
     pub(super) async fn start(&self, admission: Option<Arc<dyn Admission>>) -> Service {
         let config = HostConfig {
             families: wire::IpFamilies::Ipv4,
+            range: None,
             bridge: host::Bridge {
                 name: "weave".to_owned(),
                 mac: MacAddr([2, 0, 0, 0, 0, 1]),

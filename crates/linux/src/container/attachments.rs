@@ -12,7 +12,7 @@ use wire::ethernet::MacAddr;
 
 use crate::container::attach::{AttachError, is_container_port};
 use crate::container::namespace_id::{namespace_id, netns_cookie};
-use crate::netlink::{Link, LinkError, Netlink, Route};
+use crate::netlink::{Link, LinkError, LinkProperty, Netlink, Route};
 use crate::netns::{Netns, namespaces, run_in};
 use crate::network::bridge::{BridgeError, bridge_state};
 
@@ -84,6 +84,18 @@ impl Attachment {
             };
             IfaliasTag::new(&EndpointId::Namespace(self.id), &name)
         })
+    }
+
+    /// Sets the MTU of both ends of the veth pair.
+    pub fn set_mtu(&mut self, bytes: u32) -> Result<(), AttachError> {
+        let mut inner = run_in(&self.netns, Netlink::open)??;
+        let link = inner.require_link(&self.interface)?;
+        inner.change(&link, &[LinkProperty::Mtu(bytes)])?;
+        self.mtu_bytes = bytes;
+
+        Netlink::open()?.change(&self.port, &[LinkProperty::Mtu(bytes)])?;
+        self.port.mtu_bytes = bytes;
+        Ok(())
     }
 
     /// Lists the routes in the container, of all interfaces and tables. Those of IPv6 count only if this interface has an

@@ -120,6 +120,16 @@ impl Entry {
         self.health.established && wireguard.is_between_kernels()
     }
 
+    /// Returns whether the tunnel would need the daemon of neither end, but has stopped working, or has not begun to for a
+    /// long time.
+    pub(super) fn is_broken_standby(&self) -> bool {
+        let Some(TunnelStateMachine::Wireguard(wireguard)) = &self.machine else {
+            return false;
+        };
+        let has_failed = self.health.on_hold || self.has_worked && self.health.blocked.is_some();
+        has_failed && wireguard.is_between_kernels()
+    }
+
     /// Returns whether the tunnel gets no acknowledgements once established, and so cannot detect a lost path.
     pub(super) fn lacks_acks(&self) -> bool {
         self.machine

@@ -128,6 +128,25 @@ fn only_a_working_wireguard_between_two_kernels_is_a_standby() {
 }
 
 #[test]
+fn a_standby_counts_as_broken_only_while_it_is_blocked_between_two_kernels() {
+    let is_broken = |pair: &mut Pair| pair.ends[0].status()[0].is_standby_broken;
+    for is_kernel in [false, true] {
+        let mut pair = with_wireguard(is_kernel);
+        assert!(!is_broken(&mut pair));
+
+        pair.blocked = vec![Kind::Wireguard];
+        for seconds in [20, 120] {
+            pair.run(seconds);
+            assert_eq!(is_broken(&mut pair), is_kernel);
+        }
+
+        pair.blocked.clear();
+        pair.run(120);
+        assert!(!is_broken(&mut pair));
+    }
+}
+
+#[test]
 fn frames_for_a_frozen_daemon_take_the_standby_until_it_runs_again() {
     let mut pair = with_wireguard(true);
     pair.bytes_per_sec = 1_000_000;

@@ -94,6 +94,9 @@ catalogue! {
     /// The bridge has no free port.
     BridgeFull, "bridge-full", Warning,
         "detach containers, or run new ones on another host";
+    /// Containers are on another bridge, or have the netmask of an earlier range.
+    ContainersCutOff, "containers-cut-off", Warning,
+        "create those containers again; renew an address of this host with 'weft hide ADDRESS' and 'weft expose'";
     /// A route or a routing rule takes packets for an exposed subnet away from the bridge.
     SubnetCaptured, "subnet-captured", Warning,
         "exclude the subnet from the VPN, or remove the route; 'ip rule add to SUBNET lookup main priority 100' overrides a later rule";
@@ -235,6 +238,9 @@ catalogue! {
     /// The TCP connection to a peer works, but UDP does not.
     UdpBlocked, "udp-blocked", Warning,
         "allow UDP ports 6783-6785 between the two hosts (with --port, that port and the next two)";
+    /// Both hosts have the kernel's WireGuard as a standby, but it does not work between them.
+    StandbyBlocked, "standby-blocked", Warning,
+        "allow UDP port 6785 between the two hosts (with --port, that port plus two), or run 'weft acknowledge standby-blocked' if such pauses do no harm";
     /// A tunnel keeps losing packets, and this host's load does not explain that.
     PacketLoss, "packet-loss", Warning,
         "check the network between the two hosts for faults and congestion, for example with mtr, 'ip -s link' and 'tc -s qdisc'";
@@ -306,7 +312,7 @@ catalogue! {
         "allow UDP ports 6783-6785 between the two hosts, and 6784 on the interface weft-wg if a firewall filters that; to stay on sleeve, {set encrypted-path sleeve}, or without a passphrase {set no-fastdp true}";
     /// The underlay carries jumbo frames, and containers have the default MTU.
     JumboFramesUnused, "jumbo-frames-unused", Info,
-        "if every host has this note, {change} on each, and then restart the containers; all hosts need the same value";
+        "if every host has this note, {change} on each; all hosts need the same value";
     /// A route of the host leads into the allocation range.
     RouteOverlap, "route-overlap", Error,
         "remove the route, or on all hosts {set ipalloc-range CIDR} and recreate the containers";

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 use daemon::base::config::IpamOptions;
+use daemon::state::reset::{has_state, remembered_bridge};
 use ipam::Init;
 use ipam::address::Subnet;
 use linux::network::overlap;
 use wire::{IPV6_MTU_MIN_BYTES, IpFamilies, PeerName};
 
 use crate::base::error::Failure;
+use crate::base::variables::state_dir;
 use crate::cli::args::DaemonArgs;
 use crate::cli::args::daemon::{AddressFlags, DEFAULT_RANGE};
 
@@ -137,7 +139,12 @@ pub(crate) fn check_routes(
 ) -> Result<Option<String>, Failure> {
     let universe = options.universe;
     let range = universe.cidr(universe.base()).into();
-    let routes = overlap::routes_overlapping(range, bridge).context("reading routes")?;
+    let mut routes = overlap::routes_overlapping(range, bridge).context("reading routes")?;
+    if !routes.is_empty() && has_state(&state_dir()) {
+        // After a change of the bridge, the daemon removes the former one with its routes.
+        let former = remembered_bridge(&state_dir());
+        routes.retain(|route| route.interface.as_ref() != Some(&former));
+    }
     let Some(first) = routes.first() else {
         return Ok(None);
     };

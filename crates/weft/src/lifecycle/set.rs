@@ -198,15 +198,16 @@ fn consequence_for_network(program: CalledAs, key: &Key, draft: &Draft) -> Optio
 
 /// Returns a warning if running containers do not follow a change of this key.
 fn consequence_for_containers(key: &Key) -> Option<String> {
-    let harm = match key.name.as_str() {
-        "mtu" => "keep their MTU, and lose their large packets if the new one is smaller",
-        "weave-bridge" => "stay on the former bridge, and are cut off",
-        "ipalloc-range" => "keep their addresses, and do not reach the new range",
+    let warning = match key.name.as_str() {
+        "weave-bridge" => {
+            "the daemon does not start with another bridge while containers are attached; stop them first"
+        }
+        "ipalloc-range" => {
+            "once this applies, running containers keep their addresses, and do not reach the new range; create them again then"
+        }
         _ => return None,
     };
-    Some(format!(
-        "once this applies, running containers {harm}; restart them then"
-    ))
+    Some(warning.to_owned())
 }
 
 /// Returns the key with this name, if these commands may change it.

@@ -11,6 +11,7 @@ use std::net::UdpSocket;
 
 use lab::Lab;
 use lab::capture::MARKER;
+use lab::health_conditions::{wait_over, wait_trouble};
 use lab::polling::{wait_for, wait_until};
 use lab::traffic::{assert_pings, ping, transfer, wait_ping};
 
@@ -73,4 +74,87 @@ fn port_taken_out_of_the_bridge_is_plugged_in_again() {
         .ip(&["link", "set", "vethwe-bridge", "nomaster"]);
     wait_ping(&one.namespace, "10.32.0.2");
     assert_eq!(a.daemon_pid(), daemon, "the same daemon");
+}
+
+#[test]
+#[ignore = "needs root"]
+fn running_containers_follow_a_new_mtu_and_are_named_if_a_new_bridge_or_range_cuts_them_off() {
+    let Some(lab) = Lab::plain() else { return };
+    let [a] = lab.hosts(["a"]);
+    a.launch(&[]);
+    let web = lab.attached(&a, "web", &[]);
+    let narrow = lab.attached(&a, "narrow", &[]);
+    narrow
+        .namespace
+        .ip(&["link", "set", "ethwe", "mtu", "1290"]);
+    let gateway = a.weft(&["expose"]).ok();
+    let gateway = gateway.trim();
+
+    let relaunch = |flags: &[&str]| {
+        a.weft(&["stop"]).ok();
+        a.try_launch(flags)
+    };
+    for mtu in ["1300", "4000"] {
+        relaunch(&["--mtu", mtu]).ok();
+        for (container, mtu) in [(&web, mtu), (&narrow, "1290")] {
+            let read = ["-j", "link", "show", "ethwe"];
+            let links: serde_json::Value =
+                serde_json::from_str(&container.namespace.ip(&read)).expect("JSON");
+            assert_eq!(links[0]["mtu"].to_string(), mtu);
+        }
+        let pings = ping(&web.namespace, gateway, 1, &["-s", "9000"]);
+        assert_eq!(pings.received, 1, "{}", pings.text);
+    }
+    narrow.detach(&[]);
+
+    // `hide` leaves an address that a container routes through, although no runtime gave it that route.
+    web.namespace
+        .ip(&["route", "add", "default", "via", gateway]);
+    assert_eq!(a.weft(&["hide"]).ok().trim(), "");
+    wait_ping(&web.namespace, gateway);
+
+    let refused = relaunch(&["--weave-bridge=other"]);
+    assert!(
+        refused.code != 0 && refused.err.contains(web.namespace.name()),
+        "{refused:?}"
+    );
+
+    let range = "--ipalloc-range=10.32.0.0/11";
+    a.launch(&[range]);
+    let said = wait_trouble(&a, "containers-cut-off");
+    assert!(
+        said.contains(web.namespace.name()) && said.contains(gateway),
+        "{said}"
+    );
+    web.detach(&["10.32.0.1/12"]);
+    a.weft(&["hide", &format!("{gateway}/12")]).ok();
+    wait_over(&a, "containers-cut-off");
+
+    relaunch(&[range, "--weave-bridge=other"]).ok();
+    assert_ne!(a.shell("ip link show weave").code, 0);
+
+    web.attach(&[]);
+    a.shell("ip link add old type bridge; ip link set $(ip -br link | grep -o '^vethwepl[^@]*') master old")
+        .ok();
+    assert!(wait_trouble(&a, "containers-cut-off").contains(web.namespace.name()));
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_standby_that_stops_working_is_reported_until_it_works_again() {
+    let Some(lab) = Lab::encrypted() else { return };
+    let has_wireguard = linux::datapath::wireguard::is_supported();
+    if !lab::require::kernel("WireGuard", has_wireguard) {
+        return;
+    }
+
+    let [a, b] = lab.hosts(["a", "b"]);
+    a.launch(&["--encrypted-path=sleeve"]);
+    b.join(&[&a]);
+    a.wait_status("connections", |status| status.contains("standby=wireguard"));
+
+    b.shell("nft 'table inet wall { chain input { type filter hook input priority 0; udp dport 6785 drop; }; }'").ok();
+    wait_trouble(&a, "standby-blocked");
+    b.shell("nft delete table inet wall").ok();
+    wait_over(&a, "standby-blocked");
 }

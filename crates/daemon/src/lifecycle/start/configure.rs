@@ -95,6 +95,10 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
             calls_ip6tables: is_filtered && host.families.prefix().is_some(),
         },
         families: host.families,
+        range: config
+            .ipam
+            .as_ref()
+            .map(|ipam| ipam.universe.cidr(ipam.universe.base()).into()),
         ports: linux::kernel::FirewallConfig {
             pod_bridge: config
                 .orchestration

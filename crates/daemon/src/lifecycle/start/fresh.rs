@@ -8,10 +8,10 @@ use platform::store::{self, Lock, Store};
 use platform::{clock, random};
 
 use super::configure::{host_config, node_config};
-use super::encryption;
 use super::guards::{BridgeGuard, LeftoverGuard};
 use super::origin::{InitialPeers, Opened, Origin, ResumedState, Taken};
 use super::peers::{forget_nodes, initial_peers};
+use super::{encryption, former_bridge};
 use crate::base::config::Config;
 use crate::base::restart::WeaveNeighbours;
 use crate::cluster::driver::HostPlane;
@@ -92,6 +92,7 @@ impl Origin for Fresh {
     ) -> anyhow::Result<Taken> {
         let mesh = &config.mesh;
         let options = &config.host;
+        former_bridge::remove(options, own.name, store)?;
         let bridge = BridgeGuard::new(&options.bridge)?;
         let mut host = Host::new(host_config(config, own.name), Arc::clone(store))?;
         let (plane, events) = data_plane::start(mesh, options, own.name, &mut node_config)?;
