@@ -20,9 +20,9 @@ pub fn status(status: &Status, width_max: usize) -> String {
         .iter()
         .filter(|pod| pod.ingress.is_some() || pod.egress.is_some());
     let multicast = if status.allow_multicast {
-        "passes all policies; --allow-mcast=false blocks it for isolated pods"
+        "passes all policies, because of --allow-mcast"
     } else {
-        "blocked for isolated pods"
+        "blocked for isolated pods; --allow-mcast lets it pass"
     };
 
     let everywhere =

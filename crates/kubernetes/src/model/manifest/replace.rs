@@ -18,6 +18,8 @@ const DROPPED: [&str; 4] = [NPC, "weave-init", UNDO, RELEASE];
 const NPC: &str = "weave-npc";
 const UNDO: &str = "weft-undo";
 const RELEASE: &str = "weft-release-policy";
+/// A flag of both `weave-npc` and Weft.
+const ALLOW_MULTICAST: &str = "--allow-mcast";
 /// The `minReadySeconds` of Weave Net, and of releases before 0.5.0.
 const FORMER_MIN_READY_SECS: u64 = 5;
 
@@ -203,13 +205,20 @@ fn inherit_policy_flags(live: &Live, container: &mut Value) {
     let mut flags = Vec::new();
     while let Some(word) = words.next() {
         flags.extend(match word.split_once('=') {
-            Some(("--allow-mcast", _)) => Some(word.to_owned()),
+            Some((ALLOW_MULTICAST, _)) => Some(word.to_owned()),
             Some(("--metrics-addr", address)) => Some(format!("--npc-metrics-addr={address}")),
             None if word == "--metrics-addr" => words
                 .next()
                 .map(|address| format!("--npc-metrics-addr={address}")),
             Some(_) | None => None,
         });
+    }
+
+    // Weave Net lets multicast pass all policies by default, and pods may rely on that.
+    if policy_controller(live).is_some()
+        && !flags.iter().any(|flag| flag.starts_with(ALLOW_MULTICAST))
+    {
+        flags.push(ALLOW_MULTICAST.to_owned());
     }
 
     if !flags.is_empty() {

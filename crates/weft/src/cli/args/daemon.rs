@@ -499,7 +499,7 @@ pub(crate) struct PolicyFlags {
     #[arg(long)]
     #[arg(add = Setting(Reload::Applies, Sharing::Local))]
     pub(crate) expect_npc: bool,
-    /// In Kubernetes, let isolated pods send and receive multicast; --allow-mcast=false blocks it [default: true].
+    /// In Kubernetes, let isolated pods send and receive multicast, whatever their policies say.
     #[arg(long)]
     #[arg(add = Setting(Reload::Applies, Sharing::Local))]
     pub(crate) allow_mcast: bool,

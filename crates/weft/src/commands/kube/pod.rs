@@ -84,7 +84,7 @@ fn start(program: CalledAs, kube: &KubeArgs, update: UpdateOptions) -> Outcome {
     }
 
     let mut kubernetes = environment::options(&removal, &config, update, cni_reconciler());
-    kubernetes.policy = policy::settings(&args.policy, &given, &config, &kubernetes.node)?;
+    kubernetes.policy = policy::settings(&args.policy, &config, &kubernetes.node)?;
     let address = &args.policy.npc_metrics_addr;
     config.http.policy_metrics =
         (args.policy.expect_npc && !address.is_empty()).then(|| address.clone());

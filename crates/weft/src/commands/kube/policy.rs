@@ -5,12 +5,10 @@ use daemon::base::config::Config;
 use policy::{Exemption, Settings};
 
 use crate::cli::args::daemon::PolicyFlags;
-use crate::cli::args::parse::Given;
 
 /// Returns how the daemon of this node is to enforce policies, if it is.
 pub(super) fn settings(
     flags: &PolicyFlags,
-    given: &Given,
     config: &Config,
     node: &str,
 ) -> anyhow::Result<Option<Settings>> {
@@ -21,7 +19,7 @@ pub(super) fn settings(
         bridge: config.host.bridge.clone(),
         range: range.cidr(range.range().start),
         families: config.host.families,
-        allows_multicast: flags.allow_mcast || !given.has("allow-mcast"),
+        allows_multicast: flags.allow_mcast,
         exemptions,
         counts_flows: config.host.counts_flows,
     }))

@@ -165,7 +165,7 @@ impl Shop {
         );
         assert!(
             told.contains("Status: enforcing\n")
-                && told.contains("Multicast: passes all policies")
+                && told.contains("Multicast: blocked for isolated pods")
                 && told.contains("Policies: 1 in"),
             "{told}"
         );

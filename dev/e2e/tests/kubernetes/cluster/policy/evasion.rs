@@ -173,7 +173,7 @@ impl Shop {
                 "IPv6"
             ]
         );
-        assert_eq!([open_ways(near, db), open_ways(far, db)], [["group"]; 2]);
+        assert_eq!([open_ways(near, db), open_ways(far, db)], [[""; 0]; 2]);
         let listener = Listener::new(&db.namespace, OPEN);
         assert!(listener.hears_after(|| probe::send(
             &self.web.namespace,
@@ -191,23 +191,23 @@ impl Shop {
         // An interface that its pod deletes comes back with the same rules.
         near.namespace.ip(&["link", "delete", "eth0"]);
         wait_ping(&near.namespace, &far.address);
-        assert_eq!(open_ways(near, db), ["group"]);
+        assert_eq!(open_ways(near, db), [""; 0]);
 
         let everywhere = json!({"ipBlock": {"cidr": "0.0.0.0/0", "except": ["10.32.0.0/13", "10.40.0.0/14", "10.44.0.0/15", "10.46.0.0/16"]}});
         let spec = json!({"podSelector": {"matchLabels": {"name": "near"}}, "policyTypes": ["Egress"], "egress": [{"to": [everywhere]}]});
         site.create(&[policy("default", "outward", spec)]);
         wait_until("the policy to arrive", || site.isolated().len() == 2);
-        assert_eq!(open_ways(near, far), ["group"]);
+        assert_eq!(open_ways(near, far), [""; 0]);
         site.run("kubectl delete networkpolicy outward; kubectl label pod far role=router");
 
         let [exempt] = steps(POLICY, "Pods that route");
         exempt
             .replace("lb:", "default:")
-            .replace("role=router", "role=router --allow-mcast=false")
+            .replace("role=router", "role=router --allow-mcast")
             .run(&site.cluster.control);
         site.nodes.iter().for_each(|node| node.wait_established(2));
         wait_ping(&far.namespace, &near.address);
         assert_eq!(self.forgeries(far), ["address", "MAC", "VLAN", "ARP"]);
-        assert_eq!(open_ways(far, db), [""; 0]);
+        assert_eq!(open_ways(far, db), ["group"]);
     }
 }
