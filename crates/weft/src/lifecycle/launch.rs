@@ -160,9 +160,6 @@ pub(crate) fn warn_of_flags(args: &DaemonArgs, is_in_kubernetes: bool) {
     if args.policy.expect_npc && !is_in_kubernetes {
         eprintln!("WARNING: --expect-npc has no effect: only 'weft kube' enforces NetworkPolicies");
     }
-    if args.policy.for_containers && is_in_kubernetes {
-        eprintln!("WARNING: --policy has no effect: in Kubernetes, use NetworkPolicies");
-    }
     if daemon::base::config::is_beyond_loopback(&args.api.http_addr) {
         eprintln!(
             "WARNING: --http-addr {}: other hosts have read-only access; only root on this host can make changes",

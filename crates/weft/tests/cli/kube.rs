@@ -75,6 +75,11 @@ fn a_mistake_names_its_cause_and_prints_no_manifest() {
         ),
         (
             "manifest",
+            daemon_set("EXTRA_ARGS", "--policy"),
+            "use NetworkPolicies",
+        ),
+        (
+            "manifest",
             daemon_set("EXTRA_ARGS", "--no-such-flag"),
             "--no-such-flag",
         ),

@@ -160,7 +160,7 @@ fn check_settings(live: &Live) -> Outcome {
     if let Verb::Daemon(args) = &invocation.verb {
         config::check::refuse_invalid_flags(args, &config::Options::new(args, &invocation.given))?;
         crate::lifecycle::launch::warn_of_flags(args, true);
-        super::policy::exemptions(&args.policy)?;
+        super::policy::check(&args.policy)?;
     }
     Ok(())
 }

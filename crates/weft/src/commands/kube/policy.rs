@@ -1,6 +1,6 @@
 //! The flags of NetworkPolicies (docs/network-policy.md).
 
-use anyhow::anyhow;
+use anyhow::{anyhow, ensure};
 use daemon::base::config::Config;
 use policy::{Exemption, Settings};
 
@@ -12,7 +12,7 @@ pub(super) fn settings(
     config: &Config,
     node: &str,
 ) -> anyhow::Result<Option<Settings>> {
-    let exemptions = exemptions(flags)?;
+    let exemptions = check(flags)?;
     let range = config.ipam.as_ref().map(|ipam| ipam.universe);
     Ok(range.filter(|_| flags.expect_npc).map(|range| Settings {
         node: node.to_owned(),
@@ -25,7 +25,13 @@ pub(super) fn settings(
     }))
 }
 
-pub(super) fn exemptions(flags: &PolicyFlags) -> anyhow::Result<Vec<Exemption>> {
+/// Checks the flags, and returns the exemptions.
+pub(super) fn check(flags: &PolicyFlags) -> anyhow::Result<Vec<Exemption>> {
+    ensure!(
+        !flags.for_containers,
+        "--policy would have no effect in Kubernetes: remove it, and use NetworkPolicies"
+    );
+
     let parse = |text: &String| {
         text.parse()
             .map_err(|why| anyhow!("invalid --policy-exempt {text:?}: {why}"))
