@@ -57,14 +57,13 @@ fn a_replacement_keeps_the_operators_settings_and_drops_weave_nets_containers() 
         Vec::from_iter(names(&pod["containers"]).chain(names(&pod["initContainers"]))),
         ["weave", "exporter"]
     );
-    for kept in [
-        "/tolerations",
-        "/containers/0/args",
-        "/containers/0/env/0",
-        "/containers/0/env/1",
-    ] {
+    for kept in ["/tolerations", "/containers/0/env/0", "/containers/0/env/1"] {
         assert_eq!(pod.pointer(kept), before.pointer(kept), "{kept}");
     }
+    assert_eq!(
+        pod["containers"][0]["args"],
+        json!(["--allow-mcast", "--no-discovery"])
+    );
     assert_eq!(
         Vec::from_iter(names(&pod["volumes"]).filter(|name| !name.starts_with("weft-"))),
         ["weavedb", "xtables-lock"]
