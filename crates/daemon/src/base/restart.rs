@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write as _};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
@@ -14,6 +14,8 @@ use overlay::table::ForwardingTable;
 /// Exists in the state directory from `weft stop` until the next start. It is not a store record, because the CLI must
 /// not open the database, which may be damaged or belong to another release.
 const STOPPED: &str = "weft.stopped";
+/// The contents of that file after `weave stop`. Otherwise it is empty.
+const BY_WEAVE: &str = "weave stop\n";
 /// A marker file in the run directory, which exists from a launch until the daemon is stopped.
 const LAUNCHED: &str = "launched";
 /// A marker file in the run directory, which says that the next stop signal comes from `weft restart`.
@@ -23,15 +25,26 @@ const NEIGHBOURS_FILE: &str = "originals";
 /// The maximum number of addresses kept. The other peers are discovered through these.
 const NEIGHBOURS_MAX: usize = 64;
 
-/// Makes the next start discard the effect of `connect`, `forget` and `dns-add`.
-pub fn mark_user_stop(state_dir: &Path) -> io::Result<()> {
-    File::create(state_dir.join(STOPPED))?;
+/// Records that the user has stopped the daemon. If that was `by_weave`, the next start discards the effect of `connect`,
+/// `forget` and `dns-add`, as Weave Net's does.
+pub fn mark_user_stop(state_dir: &Path, by_weave: bool) -> io::Result<()> {
+    let mut file = File::create(state_dir.join(STOPPED))?;
+    if by_weave {
+        file.write_all(BY_WEAVE.as_bytes())?;
+    }
+    file.sync_all()?;
     File::open(state_dir)?.sync_all()
 }
 
-/// Returns whether the last daemon was stopped by `weft stop`.
+/// Returns whether the last daemon was stopped by `weft stop` or `weave stop`.
 pub fn is_stopped_by_user(state_dir: &Path) -> bool {
     state_dir.join(STOPPED).exists()
+}
+
+/// Returns whether the last daemon was stopped by `weave stop`.
+pub(crate) fn is_stopped_by_weave(state_dir: &Path) -> bool {
+    let marker = linux::system::file::read(state_dir.join(STOPPED).as_path(), BY_WEAVE.len());
+    marker.is_ok_and(|contents| contents == BY_WEAVE.as_bytes())
 }
 
 /// Removes the marker that [`mark_user_stop`] created.

@@ -143,7 +143,7 @@ pub fn import(
     batch.put(FOREIGN_DIRECTORIES, &directories);
     batch.apply(rows);
     router_state.write(&mut batch);
-    // A marker left by an earlier `weft stop` would make the daemon discard the imported names.
+    // A marker left by an earlier `weave stop` would make the daemon discard the imported names.
     forget_user_stop(state_dir)?;
     Ok(store.commit(&batch)?)
 }

@@ -107,11 +107,11 @@ struct Announcement {
 }
 
 impl Absences {
-    /// Restores the table from its stored form. After `weft stop` the host may join another network, so then only the
+    /// Restores the table from its stored form. If the host may be joining another network, only the
     /// peers stay that own addresses in its ring, and the removed ones.
-    pub(crate) fn restore(stored: BTreeMap<String, Absence>, was_stopped: bool) -> Self {
+    pub(crate) fn restore(stored: BTreeMap<String, Absence>, may_change_network: bool) -> Self {
         let kept = stored.into_iter().filter(|(_, absence)| {
-            absence.was_owner || absence.cause == AbsenceCause::Removed || !was_stopped
+            absence.was_owner || absence.cause == AbsenceCause::Removed || !may_change_network
         });
         Self {
             records: kept
@@ -121,17 +121,17 @@ impl Absences {
         }
     }
 
-    /// Counts the neighbours of the previous daemon as absent until they are seen. After `weft stop`, only those count that own
-    /// addresses.
+    /// Counts the neighbours of the previous daemon as absent until they are seen. If the host may be joining another
+    /// network, only those count that own addresses.
     pub(crate) fn expect(
         &mut self,
         neighbours: BTreeMap<String, Absence>,
-        was_stopped: bool,
+        may_change_network: bool,
         now: u64,
     ) {
         for (name, mut absence) in neighbours.into_iter().take(NEIGHBOURS_MAX) {
             if let Ok(peer) = name.parse()
-                && (absence.was_owner || !was_stopped)
+                && (absence.was_owner || !may_change_network)
             {
                 absence.since = now;
                 self.records.entry(peer).or_insert(absence);

@@ -31,11 +31,11 @@ pub(crate) struct HealthRecords {
 }
 
 impl HealthRecords {
-    /// Reads the stored tables. `was_stopped` says whether the last daemon ended by `weft stop`.
-    pub(crate) fn open(store: Arc<Store>, profiles: Profiles, was_stopped: bool) -> Self {
-        let mut absences = Absences::restore(read(&store, absences::RECORD), was_stopped);
+    /// Reads the stored tables. If the host `may_change_network`, it expects fewer of its former peers.
+    pub(crate) fn open(store: Arc<Store>, profiles: Profiles, may_change_network: bool) -> Self {
+        let mut absences = Absences::restore(read(&store, absences::RECORD), may_change_network);
         let neighbours = read(&store, absences::NEIGHBOURS_RECORD);
-        absences.expect(neighbours, was_stopped, clock::unix_time().as_secs());
+        absences.expect(neighbours, may_change_network, clock::unix_time().as_secs());
 
         let acknowledged = read(&store, acknowledgements::RECORD);
         Self {

@@ -1,7 +1,6 @@
 //! `restart`: ends the daemon, and has systemd or its supervisor start the next one.
 //!
-//! Unlike `stop`, it keeps the peers and names that were added by command, and the kernel goes on forwarding. If the new
-//! daemon does not start, the settings that were running come back.
+//! Unlike with `stop`, the kernel goes on forwarding. If the new daemon does not start, the settings that were running come back.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -12,6 +12,7 @@ use serde_json::json;
 use wire::Cidr;
 
 use super::{start_at_boot, weave_router};
+use crate::base::argv0::CalledAs;
 use crate::base::error::{Failure, Outcome};
 use crate::base::privilege::need_root;
 use crate::base::variables::{run_dir, state_dir};
@@ -47,11 +48,12 @@ pub(crate) fn stop(client: &Client) -> Outcome {
     }
 
     // The stop is recorded only now, because a daemon that is still starting would remove the mark.
+    let by_weave = client.program == CalledAs::Weave;
     if daemon::state::reset::has_state(&state_dir())
-        && let Err(error) = daemon::base::restart::mark_user_stop(&state_dir())
+        && let Err(error) = daemon::base::restart::mark_user_stop(&state_dir(), by_weave)
     {
         hints::warn([format!(
-            "the stop cannot be recorded in {}: {error}; the next start keeps the peers and names that were added by command",
+            "the stop cannot be recorded in {}: {error}; Weft will treat it like a crash",
             state_dir().display()
         )]);
     }

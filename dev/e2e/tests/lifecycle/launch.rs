@@ -109,7 +109,7 @@ fn a_host_whose_processes_all_died_can_launch_again() {
 /// T175.
 #[test]
 #[ignore = "needs root"]
-fn connected_peers_are_remembered_only_when_resuming() {
+fn connected_peers_are_remembered_until_they_are_replaced() {
     let Some(lab) = Lab::plain() else { return };
     let hosts = lab.hosts(["a", "b"]);
     let (first, second) = ("192.168.77.1", "192.168.77.99");
@@ -126,7 +126,11 @@ fn connected_peers_are_remembered_only_when_resuming() {
     assert_eq!(hosts[1].status("targets").trim(), first);
     hosts[1].weft(&["stop"]).ok();
     hosts[1].launch(&[]);
-    assert_eq!(hosts[1].status("targets").trim(), "");
+    assert_eq!(hosts[1].status("targets").trim(), first);
+    hosts[1].weft(&["connect", "--replace", second]).ok();
+    hosts[1].weft(&["stop"]).ok();
+    hosts[1].launch(&[]);
+    assert_eq!(hosts[1].status("targets").trim(), second);
     hosts[1].weft(&["stop"]).ok();
     let answer = hosts[1].try_launch(&["--resume", "192.168.77.1"]);
     assert_ne!(answer.code, 0);

@@ -75,7 +75,7 @@ fn peers_and_name(host: &Host) -> (Vec<u8>, bool) {
 
 #[test]
 #[ignore = "needs root"]
-fn only_the_users_stop_discards_the_effect_of_connect_forget_and_dns_add() {
+fn only_weave_stop_discards_the_effect_of_connect_forget_and_dns_add() {
     let Some(lab) = Lab::plain() else { return };
     let [host] = lab.hosts(["a"]);
     let configured = ["192.168.77.2", "192.168.77.3", "192.168.77.4"];
@@ -99,9 +99,22 @@ fn only_the_users_stop_discards_the_effect_of_connect_forget_and_dns_add() {
     host.launch(&["192.168.77.2", "192.168.77.3", "192.168.77.5"]);
     assert_eq!(peers_and_name(&host), (vec![3, 5, 9], true));
 
-    // A stop also counts when the daemon has already died.
-    host.kill_everything();
+    // A stop keeps them too. The next launch still checks its own peers, and applies changes to them.
     host.weft(&["stop"]).ok();
+    let typo = host.try_launch(&["192.168.77.2,192.168.77.3"]);
+    assert!(typo.code == 1 && typo.err.contains("comma"), "{typo:?}");
+    host.launch(&["192.168.77.2", "192.168.77.3", "192.168.77.5"]);
+    assert_eq!(peers_and_name(&host), (vec![3, 5, 9], true));
+    host.weft(&["stop"]).ok();
+    host.launch(&["192.168.77.6"]);
+    assert_eq!(peers_and_name(&host), (vec![6, 9], true));
+
+    // Weave Net's command discards them, also when the daemon has already died.
+    let weave = host.path("weave");
+    std::os::unix::fs::symlink(host.program(), &weave).expect("a link");
+    let weave_stop = || host.shell(&format!("{} stop", weave.display())).ok();
+    host.kill_everything();
+    weave_stop();
     host.launch(&configured);
     assert_eq!(peers_and_name(&host), (vec![2, 3, 4], false));
 
@@ -112,7 +125,7 @@ fn only_the_users_stop_discards_the_effect_of_connect_forget_and_dns_add() {
     assert_eq!(peers_and_name(&host), (vec![2, 3, 4, 8], false));
 
     // An empty list replaces the stored one like any other.
-    host.weft(&["stop"]).ok();
+    weave_stop();
     host.launch(&[]);
     host.kill_everything();
     host.launch(&[]);

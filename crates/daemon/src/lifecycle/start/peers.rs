@@ -1,7 +1,7 @@
 //! Decides which peers a daemon connects to when it starts.
 //!
-//! After `weft stop` these are the configured peers. After any other end (a signal, a crash, a reboot, a handover) they are
-//! the remembered ones, which include the effect of `connect` and `forget`, with the changes to the configuration since.
+//! At the first start and after `weave stop`, these are the configured peers. Otherwise they are the remembered ones, which
+//! include the effect of `connect` and `forget`, with the changes to the configuration since.
 
 use anyhow::bail;
 use mesh::DirectPeer;
@@ -9,16 +9,18 @@ use platform::store::{CONFIGURED_PEERS, Store, StoreError};
 use platform::task::{Task, Tasks};
 
 use super::origin::InitialPeers;
-use crate::base::config::{HostOptions, MeshOptions};
-use crate::base::restart::{is_restart, is_stopped_by_user};
+use crate::base::config::{Config, HostOptions, MeshOptions};
+use crate::base::restart::{is_restart, is_stopped_by_user, is_stopped_by_weave};
 use crate::cluster::driver::{DIRECT_PEERS, Handle};
 use crate::cluster::{former_neighbours, resolve};
 
-/// Whether a daemon ran on this state before and the user has not stopped it.
-fn is_continuation(host: &HostOptions, store: &Store) -> Result<bool, StoreError> {
-    // Release 0.1.0 has no such record, and leaves a file in the run directory when it crashes.
-    let has_run = configured(store)?.is_some() || is_restart(&host.run_dir);
-    Ok(has_run && !is_stopped_by_user(&host.state_dir))
+/// Returns whether the user has stopped the last daemon, and this one may be meant for another network. Call it before
+/// [`remember_configured`].
+pub(super) fn may_change_network(config: &Config, store: &Store) -> Result<bool, StoreError> {
+    let state_dir = &config.host.state_dir;
+    let has_other_peers =
+        !config.mesh.resume && configured(store)?.as_ref() != Some(&config.mesh.peers);
+    Ok(is_stopped_by_weave(state_dir) || is_stopped_by_user(state_dir) && has_other_peers)
 }
 
 /// Returns the remembered peers, without those removed from the configuration since it was `former`, and with those added.
@@ -93,7 +95,9 @@ pub(super) async fn initial_peers(
         bail!("You must not specify an initial peer list in conjunction with --resume");
     }
 
-    let resumes = mesh.resume || is_continuation(host, store)?;
+    // Release 0.1.0 has no record of the configured peers, and leaves a file in the run directory when it crashes.
+    let has_run = configured(store)?.is_some() || is_restart(&host.run_dir);
+    let resumes = mesh.resume || has_run && !is_stopped_by_weave(&host.state_dir);
     let texts = if resumes {
         let former = configured(store)?.unwrap_or_else(|| mesh.peers.clone());
         let remembered = updated(&former, mesh, store)?;
@@ -107,24 +111,30 @@ pub(super) async fn initial_peers(
     };
 
     let (mut peers, errors) = resolve::resolve_all(&texts).await;
-    // An unknown host name is taken for a typo if it is the only peer. A resolver outage must not prevent a start.
-    let is_likely_typo = texts.len() == 1 && !errors.iter().any(resolve::PeerError::is_transient);
-    let is_fatal = |error: &&resolve::PeerError| is_likely_typo || error.later().is_none();
-    let fatal: Vec<String> = errors
-        .iter()
-        .filter(is_fatal)
-        .map(ToString::to_string)
-        .collect();
-    if !resumes && !fatal.is_empty() {
-        bail!("{}", fatal.join("\n"));
-    }
-
-    // If the configured peers have changed, the host may be joining another network.
-    if !resumes && configured(store)?.as_ref() != Some(&mesh.peers) {
-        former_neighbours::forget(store);
+    let is_launch = !mesh.resume && (!has_run || is_stopped_by_user(&host.state_dir));
+    if is_launch {
+        refuse_mistakes(&mesh.peers, &errors)?;
+        // If the configured peers have changed, the host may be joining another network.
+        if configured(store)?.as_ref() != Some(&mesh.peers) {
+            former_neighbours::forget(store);
+        }
     }
     retry_later(&mut peers, errors);
     Ok(peers)
+}
+
+/// Fails if a configured peer is malformed. An unknown host name is taken for a typo if it is the only configured peer. A
+/// resolver outage must not prevent a start.
+fn refuse_mistakes(configured: &[String], errors: &[resolve::PeerError]) -> anyhow::Result<()> {
+    let is_mistake = |error: &&resolve::PeerError| match error.later() {
+        Some(peer) => !error.is_transient() && configured == [peer.text],
+        None => true,
+    };
+    let mistakes = Vec::from_iter(errors.iter().filter(is_mistake).map(ToString::to_string));
+    if !mistakes.is_empty() {
+        bail!("{}", mistakes.join("\n"));
+    }
+    Ok(())
 }
 
 /// Adds the peers that could not be resolved, to be tried again.
