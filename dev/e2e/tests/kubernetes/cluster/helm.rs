@@ -50,6 +50,21 @@ fn start_pod(lab: &Lab, cluster: &Cluster, node: &str) -> (Namespace, String) {
     (Namespace::of_process(&pid), address)
 }
 
+/// Checks that values which say nothing about encryption leave a cluster without it as it is. No node gets a pod.
+fn upgrade_without_encryption(cluster: &Cluster) {
+    let release = format!("weft {CHART} -n net --set nodeSelector.absent=label");
+    let objects = cluster.control.run(&format!(
+        "helm install {release} --set encryption.enabled=false >&2
+        helm upgrade {release} --reset-values >&2
+        kubectl -n net get daemonset/weave-net secret/weft --ignore-not-found -o json
+        helm uninstall weft -n net >&2"
+    ));
+    assert!(
+        objects.contains("DaemonSet") && !objects.contains("passphrase"),
+        "{objects}"
+    );
+}
+
 /// Checks that Helm refuses the changes that would stop the encryption or replace the passphrase.
 fn make_mistakes(cluster: &Cluster) {
     cluster.control.run("weft passphrase | kubectl -n net create secret generic other --from-file=passphrase=/dev/stdin");
@@ -114,6 +129,7 @@ fn the_chart_is_installed_upgraded_rolled_back_and_uninstalled() {
     }
 
     control.run("kubectl create namespace net");
+    upgrade_without_encryption(&cluster);
     follow::<2>(&cluster, "Install", "1.0.0");
     let [(from, _), (to, address)] = ["n1", "n2"].map(|node| start_pod(&lab, &cluster, node));
     wait_ping(&from, &address);
