@@ -35,6 +35,8 @@ pub struct Response {
     pub status: u16,
     /// The daemon's word for why it did not do what was asked (`REFUSAL_HEADER`).
     pub refusal: Option<String>,
+    /// The control socket, on which the daemon may accept a request that it has refused over TCP (`SOCKET_HEADER`).
+    pub socket: Option<PathBuf>,
     /// Body.
     pub body: String,
 }
@@ -145,6 +147,7 @@ impl Endpoint {
             Ok(Response {
                 status: reply.head.status.as_u16(),
                 refusal: reply.header(crate::REFUSAL_HEADER).map(str::to_owned),
+                socket: reply.header(crate::SOCKET_HEADER).map(PathBuf::from),
                 body: body.map_err(|_| RequestError::Malformed("body is not text".to_owned()))?,
             })
         })
@@ -226,6 +229,7 @@ mod tests {
         let expected = Response {
             status: 404,
             refusal: Some("disabled".into()),
+            socket: None,
             body: "abc".into(),
         };
         assert_eq!(ask(Some(text)).unwrap(), expected);

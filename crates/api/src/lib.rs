@@ -22,5 +22,7 @@ pub const DEFAULT_HTTP_ADDR: &str = "127.0.0.1:6784";
 pub const DEFAULT_STATUS_ADDR: &str = "127.0.0.1:6782";
 /// The header that carries the error code on Weave Net's routes, as `v1::Failure::code` does on Weft's own.
 pub const REFUSAL_HEADER: &str = "weft-refusal";
+/// The header with the path of the control socket, in the response to a local client that may not use a route over TCP.
+pub const SOCKET_HEADER: &str = "weft-socket";
 /// File name of the control socket in the run directory.
 pub const SOCKET_NAME: &str = "weft.sock";

@@ -25,6 +25,7 @@ use axum::middleware::from_fn;
 use platform::http::text::not_found;
 use platform::http::{body, commands};
 
+pub(crate) use control::ControlSocket;
 pub(crate) use error::Refusal;
 pub(crate) use state::Api;
 pub(crate) use ui::page_url;

@@ -3,6 +3,7 @@
 pub mod cmsg;
 pub mod datagrams;
 pub mod fd_message;
+pub mod holders;
 pub mod host_ports;
 pub mod inherited;
 mod options;

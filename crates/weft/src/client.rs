@@ -32,9 +32,28 @@ const REPEATS_MAX: usize = 10;
 /// Content type of forms.
 const FORM: &str = "application/x-www-form-urlencoded";
 
+/// Sends a request to the daemon. If that refuses it over TCP and names its socket, the request is repeated there.
+pub(crate) fn send(
+    request: impl Fn(Endpoint) -> Result<Response, RequestError>,
+) -> Result<Response, RequestError> {
+    let response = send_to_first_address(&request)?;
+    // Any user can listen on a free TCP port, and must not direct root's request to another program's socket.
+    let socket = response
+        .socket
+        .as_ref()
+        .and_then(|path| path.canonicalize().ok());
+    let Some(socket) = socket.filter(|path| path.ends_with(api::SOCKET_NAME)) else {
+        return Ok(response);
+    };
+    match request(Endpoint::Unix(socket)) {
+        Err(error) if connect_error(&error).is_some() => Ok(response),
+        repeated => repeated,
+    }
+}
+
 /// Sends a request to the address that the user has set. Without one, it tries the daemon's socket, and then the default
 /// TCP address.
-pub(crate) fn send(
+fn send_to_first_address(
     request: impl Fn(Endpoint) -> Result<Response, RequestError>,
 ) -> Result<Response, RequestError> {
     if let Some(address) = variables::read(HTTP_ADDR) {

@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use clap::Args;
-use lab::control::ADDRESS;
 use lab::host::Host;
 use lab::namespace::Namespace;
 use lab::polling::Stopwatch;
@@ -183,7 +182,8 @@ impl Attacher<'_> {
         let (host, containers) = (&self.host.namespace, self.containers(count)?);
         if self.has_weft {
             let prefix = self.testbed.full_name(&self.prefix());
-            let arguments = ["attachments", ADDRESS, &prefix, &count.to_string()];
+            let socket = self.host.path("run/weft.sock").display().to_string();
+            let arguments = ["attachments", &socket, &prefix, &count.to_string()];
             let [seconds] =
                 generator::numbers(&output(&mut generator::command(host, &arguments))?)?;
             return Ok(seconds);

@@ -1,11 +1,16 @@
-//! Authorisation: only root on this host, and the admin group if there is one, may do more than read the status.
+//! Authorisation: who may do more than read the status.
 //!
-//! A Unix socket is protected by its file permissions. Any local user can connect by TCP, and so may a container. For
-//! those connections, the kernel is asked at accept time which user owns the client's socket.
+//! A Unix socket is protected by its file permissions. Any local user can connect by TCP, and so can a container with the
+//! host's network, under any user ID. TCP therefore serves only root with `CAP_NET_ADMIN`, which could change the host's
+//! network anyway, and changes only through the routes that Weave Net's clients need.
+
+use std::os::unix::ffi::OsStrExt;
+use std::path::Path;
+use std::sync::Arc;
 
 use axum::body::Body;
-use axum::extract::{MatchedPath, Request};
-use axum::http::{Method, StatusCode};
+use axum::extract::{Extension, MatchedPath, Request};
+use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use platform::http::caller::Caller;
@@ -40,10 +45,19 @@ const OPEN: [&str; 20] = [
 /// The report route. With a query, it renders a template.
 const REPORT: &str = "/report";
 
+/// The path of the control socket, which each request has as an extension.
+#[derive(Clone)]
+pub(crate) struct ControlSocket(pub(crate) Arc<Path>);
+
 /// Middleware that restricts unprivileged clients to the `OPEN` routes.
-pub(super) async fn check(request: Request, next: Next) -> Response {
-    let caller = request.extensions().get::<Caller>();
-    if caller == Some(&Caller::Controller) {
+pub(super) async fn check(
+    Extension(ControlSocket(socket)): Extension<ControlSocket>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let caller = request.extensions().get().cloned();
+    let caller = caller.unwrap_or(Caller::Visitor);
+    if matches!(caller, Caller::Controller) {
         return next.run(request).await;
     }
     if is_open(&request) {
@@ -51,20 +65,51 @@ pub(super) async fn check(request: Request, next: Next) -> Response {
         return charge_to_budget(next.run(request.map(|_| Body::empty())).await).await;
     }
 
-    let error = "permission denied: only root on this host may do this";
-    let hint = Kind::ControlDenied.remedy();
-    if request.uri().path().starts_with("/v1/") {
-        let refusal = api::v1::Failure {
-            error: error.to_owned(),
-            code: None,
-            hint: Some(hint.to_owned()),
-        };
-        return (StatusCode::FORBIDDEN, axum::Json(refusal)).into_response();
+    let is_v1 = request.uri().path().starts_with("/v1/");
+    let is_v1_change = is_v1 && !request.method().is_safe();
+    let cause = match &caller {
+        Caller::Root(_) if is_v1_change => "changes through /v1 need the control socket".to_owned(),
+        Caller::Root(client) if client.is_network_admin().await => return next.run(request).await,
+        Caller::Root(_) => {
+            "over TCP, this needs a process with CAP_NET_ADMIN that the daemon can see".to_owned()
+        }
+        Caller::LocalUser => format!(
+            "only root on this host may do this, and the control group through {}",
+            socket.display()
+        ),
+        Caller::Controller | Caller::Visitor => "only root on this host may do this".to_owned(),
+    };
+    let hint = match caller {
+        Caller::Root(_) => format!("send the request to the Unix socket {}", socket.display()),
+        Caller::Controller | Caller::LocalUser | Caller::Visitor => {
+            Kind::ControlDenied.remedy().to_owned()
+        }
+    };
+
+    let mut response = refusal(format!("permission denied: {cause}"), hint, is_v1);
+    // For a client on another host, the path would lead to another daemon.
+    if !matches!(caller, Caller::Visitor)
+        && let Ok(path) = HeaderValue::from_bytes(socket.as_os_str().as_bytes())
+    {
+        response.headers_mut().insert(api::SOCKET_HEADER, path);
     }
-    (StatusCode::FORBIDDEN, format!("{error}: {hint}\n")).into_response()
+    response
 }
 
-/// The budget for all responses that unprivileged clients have not read yet, in KiB.
+/// Returns status 403, with JSON for Weft's own routes and text for Weave Net's.
+fn refusal(error: String, hint: String, is_v1: bool) -> Response {
+    if !is_v1 {
+        return (StatusCode::FORBIDDEN, format!("{error}: {hint}\n")).into_response();
+    }
+    let failure = api::v1::Failure {
+        error,
+        code: None,
+        hint: Some(hint),
+    };
+    (StatusCode::FORBIDDEN, axum::Json(failure)).into_response()
+}
+
+/// The budget for all responses that TCP clients have not read yet, in KiB.
 static UNREAD: Semaphore = Semaphore::const_new(64 << 10);
 
 /// Charges a response to the `UNREAD` budget, or returns 503 if that is exhausted.
@@ -114,7 +159,9 @@ mod tests {
     #[tokio::test]
     async fn unread_responses_to_unprivileged_callers_are_limited() {
         let routes = Router::new().route("/status", get(async || vec![0; LARGE]));
-        let service = TowerToHyperService::new(routes.route_layer(from_fn(check)));
+        let socket = ControlSocket(Path::new("/run/weft/weft.sock").into());
+        let routes = routes.route_layer(from_fn(check)).layer(Extension(socket));
+        let service = TowerToHyperService::new(routes);
         let ask = async |caller| {
             let mut request = Request::get("/status").body(Body::empty()).expect("valid");
             request.extensions_mut().insert(caller);

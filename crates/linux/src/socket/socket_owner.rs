@@ -51,20 +51,29 @@ impl Connection {
     }
 }
 
-/// Returns the id of the user who opened the socket at the other end of a connection, if that socket is open and in the network
+/// A client's socket.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Owner {
+    /// The ID of the user who opened it.
+    pub user: u32,
+    /// Its inode.
+    pub inode: u32,
+}
+
+/// Returns the owner of the socket at the other end of a connection, if that socket is open and in the network
 /// namespace of the calling thread.
 ///
 /// # Errors
 ///
 /// The kernel's socket tables could not be read.
-pub fn owner_of(connection: &Connection) -> io::Result<Option<u32>> {
+pub fn owner_of(connection: &Connection) -> io::Result<Option<Owner>> {
     owner(connection, ask)
 }
 
 fn owner(
     connection: &Connection,
     ask: impl Fn(SocketAddr, SocketAddr) -> io::Result<Option<End>> + Copy,
-) -> io::Result<Option<u32>> {
+) -> io::Result<Option<Owner>> {
     match other_end(connection, ask) {
         // A kernel without `sock_diag` gives the same reply as for a connection that has ended.
         Err(_) | Ok(None) if !matches!(ask(connection.ours, connection.theirs), Ok(Some(_))) => {
@@ -90,12 +99,12 @@ impl End {
     }
 }
 
-/// Returns the user of the client's socket. It then checks that our end is still the same socket, because a later
+/// Returns the owner of the client's socket. It then checks that our end is still the same socket, because a later
 /// connection may have the same addresses.
 fn other_end(
     connection: &Connection,
     ask: impl Fn(SocketAddr, SocketAddr) -> io::Result<Option<End>>,
-) -> io::Result<Option<u32>> {
+) -> io::Result<Option<Owner>> {
     let Connection {
         ours,
         theirs,
@@ -107,7 +116,10 @@ fn other_end(
 
     let near = ask(ours, theirs)?;
     let near = near.filter(|end| end.is_open() && u64::from(end.inode) == inode);
-    Ok(near.map(|_| far.user))
+    Ok(near.map(|_| Owner {
+        user: far.user,
+        inode: far.inode,
+    }))
 }
 
 /// Queries `sock_diag` for the socket that is bound to `near` and connected to `far`.
@@ -282,7 +294,7 @@ mod tests {
         let connection = Connection::of(stream).unwrap();
         let without = owner(&connection, |_, _| Err(io::ErrorKind::Unsupported.into()));
         let blind = owner(&connection, |_, _| Ok(None));
-        [owner_of(&connection), without, blind].map(Result::unwrap)
+        [owner_of(&connection), without, blind].map(|found| Some(found.unwrap()?.user))
     }
 
     #[test]

@@ -57,7 +57,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The listen backlog of a Unix socket.
 const BACKLOG: i32 = 1024;
 
-/// The connections of unprivileged clients, on all listeners together, that may send heads of the full size.
+/// The TCP connections, on all listeners together, that may send heads of the full size.
 static LARGE_HEADS: Semaphore = Semaphore::const_new(64);
 /// The lookups of a client's user that run at once. Each occupies a thread.
 static LOOKUPS: Semaphore = Semaphore::const_new(2);
@@ -173,7 +173,7 @@ pub fn serve(
     name: &'static str,
     listener: Listener,
     router: Router,
-    group: Option<AdminGroup>,
+    _group: Option<AdminGroup>,
     commands: Option<Arc<Commands>>,
 ) -> Task {
     let router = router.layer(middleware::from_fn(check_head));
@@ -190,12 +190,10 @@ pub fn serve(
                     let _ = set_tcp_user_timeout(stream, stall_max_ms);
                 });
 
-                let group = Arc::new(group);
                 let identify = |stream: TcpStream| {
                     let connection = Connection::of(&stream);
-                    let group = Arc::clone(&group);
                     let caller = task::run_blocking(move || match connection {
-                        Ok(connection) => Caller::of(&connection, (*group).as_ref()),
+                        Ok(connection) => Caller::of(&connection),
                         // The connection is already closed.
                         Err(_) => Caller::Visitor,
                     });
@@ -284,14 +282,15 @@ async fn answer(
     passed: Passed,
     router: Router,
 ) {
+    let is_limited = !matches!(caller, Caller::Controller);
     let router = TowerToHyperService::new(router);
     let service = service_fn(move |mut request: Request<Incoming>| {
-        request.extensions_mut().insert(caller);
+        request.extensions_mut().insert(caller.clone());
         request.extensions_mut().insert(passed.clone());
         router.call(request)
     });
 
-    let large_head_permit = (caller == Caller::Visitor).then(|| LARGE_HEADS.try_acquire());
+    let large_head_permit = is_limited.then(|| LARGE_HEADS.try_acquire());
     let buffer_bytes = match large_head_permit {
         None | Some(Ok(_)) => HEADER_BYTES_MAX,
         Some(Err(_)) => SMALL_HEADER_BYTES_MAX,

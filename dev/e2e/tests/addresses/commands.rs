@@ -543,12 +543,10 @@ fn a_second_interface_has_addresses_of_its_own() {
     let body = format!(r#"{{"target":{{"netns":"{netns}"}},"addresses":[],"interface":"eth1""#);
     let post = |path: &str, more: &str| {
         let body = format!("{body}{more}}}");
-        host.namespace.within(|| {
-            let daemon = api::client::Endpoint::Tcp("127.0.0.1:6784".to_owned());
-            let body = Some(("application/json", body.as_str()));
-            let answer = daemon.request("POST", path, None, body);
-            answer.expect("the daemon answers")
-        })
+        let daemon = api::client::Endpoint::Unix(host.path("run/weft.sock"));
+        let body = Some(("application/json", body.as_str()));
+        let answer = daemon.request("POST", path, None, body);
+        answer.expect("the daemon answers")
     };
     let answer = post("/v1/attach", r#","multicast":false"#);
     assert_eq!(answer.status, 200, "{answer:?}");

@@ -3,6 +3,7 @@
 
 use std::io::Write;
 use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 
 use lab::Lab;
 use lab::polling::wait_for;
@@ -60,11 +61,10 @@ fn a_refusal_has_a_machine_readable_code() {
         let length = body.len();
         let request =
             format!("{request} HTTP/1.1\r\n{head}\r\nContent-Length: {length}\r\n\r\n{body}");
-        host.namespace.within(|| {
-            let mut stream = TcpStream::connect("127.0.0.1:6784").expect("the daemon listens");
-            stream.write_all(request.as_bytes()).expect("a request");
-            std::io::read_to_string(stream).expect("an answer")
-        })
+        let mut stream =
+            UnixStream::connect(host.path("run/weft.sock")).expect("the daemon listens");
+        stream.write_all(request.as_bytes()).expect("a request");
+        std::io::read_to_string(stream).expect("an answer")
     };
     let answer = ask("PUT /ip/x/10.40.0.1/16", "");
     assert!(

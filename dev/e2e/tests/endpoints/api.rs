@@ -207,6 +207,7 @@ fn a_bad_request_is_refused_and_leaves_nothing() {
         (in_sandbox("new@cni/weave/lo", &pod), "is not attached"),
         (with("mac", "01:00:00:00:00:01".into()), "invalid mac"),
         (with("netns", "/nonexistent".into()), "/nonexistent"),
+        (with("netns_inode", 1.into()), "cannot see"),
     ] {
         request["aliases"] = json!(["new.weave.local"]);
         let (status, answer) = call(&a, "POST", "/v1/endpoints/add", &request);

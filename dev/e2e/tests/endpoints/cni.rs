@@ -538,7 +538,7 @@ fn a_container_is_listed_although_the_daemon_cannot_find_its_namespace() {
 
 #[test]
 #[ignore = "needs root"]
-fn over_tcp_a_path_that_leads_the_daemon_to_another_namespace_is_refused() {
+fn the_plugins_own_namespace_is_attached_even_if_it_is_given_a_tcp_address() {
     let Some(site) = Site::new(&[]) else { return };
     let (sandbox, decoy, config) = (
         site.sandbox("web"),
@@ -549,7 +549,7 @@ fn over_tcp_a_path_that_leads_the_daemon_to_another_namespace_is_refused() {
         "mount --bind {} {}; exec \"$@\"",
         sandbox.attachment.netns, decoy.attachment.netns
     );
-    let mut direct = site.command("ADD", Some(&decoy), &config);
+    let direct = site.command("ADD", Some(&decoy), &config);
     let variables = Vec::from_iter(
         direct
             .get_envs()
@@ -558,9 +558,7 @@ fn over_tcp_a_path_that_leads_the_daemon_to_another_namespace_is_refused() {
     let mut add =
         lab::program::in_front_of("unshare", &["--mount", "sh", "-ec", &script, "sh"], &direct);
     add.envs(variables).env("WEAVE_HTTP_ADDR", "127.0.0.1:6784");
-    let error = call(&mut add, &config.to_string()).unwrap_err();
-    assert!(error["msg"].to_string().contains("cannot see"), "{error}");
-    call(add.env_remove("WEAVE_HTTP_ADDR"), &config.to_string()).unwrap();
+    call(&mut add, &config.to_string()).unwrap();
     assert_eq!(
         (
             sandbox.namespace.interfaces("eth").len(),
@@ -568,8 +566,4 @@ fn over_tcp_a_path_that_leads_the_daemon_to_another_namespace_is_refused() {
         ),
         (1, 0)
     );
-    direct
-        .env("CNI_CONTAINERID", "second")
-        .env("WEAVE_HTTP_ADDR", "127.0.0.1:6784");
-    call(&mut direct, &config.to_string()).unwrap();
 }

@@ -1,4 +1,4 @@
-//! Kernel tests of who may control a daemon: by TCP root of its host, by the socket whoever may open the file.
+//! Kernel tests of who may control a daemon: by TCP root with `CAP_NET_ADMIN`, by the socket whoever may open the file.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -30,12 +30,8 @@ const PROMPT: Duration = Duration::from_secs(2);
 
 /// Does something on a host as a user without rights.
 fn as_nobody<T: Send>(host: &Host, work: impl FnOnce() -> T + Send) -> T {
-    as_user(host, NOBODY, work)
-}
-
-fn as_user<T: Send>(host: &Host, id: u32, work: impl FnOnce() -> T + Send) -> T {
     host.namespace.within(|| {
-        let (user, group) = (Uid::from_raw(id), Gid::from_raw(id));
+        let (user, group) = (Uid::from_raw(NOBODY), Gid::from_raw(NOBODY));
         set_thread_gid(group).expect("root may be anybody");
         set_thread_res_uid(user, user, user).expect("root may be anybody");
         work()
@@ -77,7 +73,7 @@ fn assert_may_only_look(address: &str) {
 
 #[test]
 #[ignore = "needs root"]
-fn an_unprivileged_user_has_read_only_access() {
+fn a_user_and_root_without_net_admin_have_read_only_access() {
     let Some(lab) = Lab::plain() else { return };
     let host = lab.host("a");
     host.launch(&[]);
@@ -86,9 +82,47 @@ fn an_unprivileged_user_has_read_only_access() {
         let template = "/report?format=%7B%7B.Version%7D%7D";
         assert_eq!(ask(STATUS, "GET", template, None), 403);
     });
-    host.namespace
-        .within(|| assert_eq!(ask(CONTROL, "POST", "/connect", None), 200));
+    assert_root_needs_net_admin(&host);
+    assert!(!host.status("targets").contains(PLANTED));
+
+    host.namespace.within(|| {
+        assert_eq!(ask(CONTROL, "POST", "/connect", None), 200);
+        assert_eq!(ask(CONTROL, "GET", "/v1/ps", None), 200);
+        assert_eq!(ask(CONTROL, "POST", "/v1/rotate-keys", None), 403);
+    });
     assert!(host.status("targets").contains(PLANTED));
+
+    // Commands find the socket, even if they are given the TCP address or another run directory.
+    for variable in [
+        format!("WEAVE_HTTP_ADDR={CONTROL}"),
+        "WEFT_RUN_DIR=/nonexistent".to_owned(),
+    ] {
+        host.shell(&format!("{variable} weft expose 10.9.0.9/24"))
+            .ok();
+    }
+}
+
+/// Checks processes with user ID 0 that a container with the host's network would have.
+fn assert_root_needs_net_admin(host: &Host) {
+    const WITHOUT: &str = "setpriv --bounding-set -net_admin --inh-caps -net_admin";
+    let post = format!("curl -s -d peer={PLANTED} {CONTROL}/connect");
+    let on_open_socket = format!(
+        r#"sh -c "printf 'POST /connect?peer={PLANTED} HTTP/1.0\r\nHost: localhost\r\n\r\n' >&3; cat <&3""#
+    );
+    let open_socket = "exec 3<>/dev/tcp/127.0.0.1/6784";
+
+    for script in [
+        format!("{WITHOUT} {post}"),
+        // In its own user namespace, a process has every capability.
+        format!("unshare --map-root-user {post}"),
+        // The process that opened the socket has dropped the capability.
+        format!("{open_socket}; exec {WITHOUT} {on_open_socket}"),
+        // It shares the socket with one that has the capability.
+        format!("{open_socket}; {WITHOUT} {on_open_socket}; true"),
+    ] {
+        let said = host.namespace.run("bash", &["-c", &script]);
+        assert!(said.contains("CAP_NET_ADMIN"), "{script}: {said}");
+    }
 }
 
 #[test]
@@ -152,7 +186,7 @@ fn a_client_that_closes_right_after_sending_is_not_taken_for_root() {
 
 #[test]
 #[ignore = "needs root"]
-fn members_of_the_control_group_may_do_what_root_may() {
+fn members_of_the_control_group_may_use_the_socket_but_not_tcp() {
     let Some(lab) = Lab::plain() else { return };
     let groups = std::fs::read_to_string("/etc/group").expect("a host has groups");
     let number = format!(":{NOBODY}:");
@@ -167,10 +201,20 @@ fn members_of_the_control_group_may_do_what_root_may() {
         "{answer:?}"
     );
     host.launch(&["--control-group", group, "--proxy=false"]);
-    let by_tcp = as_nobody(&host, || ask(CONTROL, "POST", "/connect", None));
-    assert_eq!(by_tcp, 200);
-    let by_stranger = as_user(&host, NOBODY - 1, || ask(CONTROL, "POST", "/connect", None));
-    assert_eq!(by_stranger, 403);
+    // A container can have a member's user ID.
+    as_nobody(&host, || assert_may_only_look(CONTROL));
+    let connect = |user: u32| {
+        let as_user = format!("setpriv --reuid {user} --regid {user} --clear-groups");
+        // The user may be unable to reach the program by its path.
+        host.shell(&format!(
+            "exec 3<$(command -v weft); WEAVE_HTTP_ADDR={CONTROL} {as_user} /proc/self/fd/3 connect {PLANTED}"
+        ))
+    };
+    let refused = connect(NOBODY - 1);
+    assert!(refused.err.contains("permission denied"), "{refused:?}");
+    connect(NOBODY).ok();
+    assert!(host.status("targets").contains(PLANTED));
+
     let run = host.path("run");
     let mode = |path: &Path| {
         let about = std::fs::metadata(path).expect("it exists");

@@ -3,6 +3,7 @@
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
+use std::os::unix::net::UnixStream;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -57,13 +58,25 @@ fn path(number: u64) -> String {
 }
 
 /// A connection that stays open.
-pub(super) struct Client {
-    stream: BufReader<TcpStream>,
+pub(super) struct Client<S> {
+    stream: BufReader<S>,
     server: String,
 }
 
-impl Client {
-    pub(super) fn connect(server: &str) -> std::io::Result<Self> {
+impl Client<UnixStream> {
+    /// Connects to Weft's control socket.
+    pub(super) fn connect_unix(path: &str) -> std::io::Result<Self> {
+        let stream = UnixStream::connect(path)?;
+        stream.set_read_timeout(Some(IO_TIMEOUT))?;
+        Ok(Self {
+            stream: BufReader::new(stream),
+            server: "localhost".to_owned(),
+        })
+    }
+}
+
+impl Client<TcpStream> {
+    fn connect(server: &str) -> std::io::Result<Self> {
         let stream = TcpStream::connect(server)?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(IO_TIMEOUT))?;
@@ -72,7 +85,9 @@ impl Client {
             server: server.to_owned(),
         })
     }
+}
 
+impl<S: Read + Write> Client<S> {
     /// Sends a request without a body, and returns the body of the response, which must be a success.
     fn ask(&mut self, method: &str, path: &str) -> std::io::Result<String> {
         self.send(method, path, "")

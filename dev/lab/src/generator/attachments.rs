@@ -7,13 +7,13 @@ use crate::polling::Stopwatch;
 
 /// Attaches the namespaces `prefix0`, `prefix1`, … concurrently, each with any address. Returns the seconds until the last
 /// one was attached.
-pub(super) fn run(server: &str, prefix: &str, count: u64) -> io::Result<String> {
+pub(super) fn run(socket: &str, prefix: &str, count: u64) -> io::Result<String> {
     let watch = Stopwatch::start();
     std::thread::scope(|scope| {
         let attach = |number: u64| {
             let target = format!("{{\"netns\":\"/run/netns/{prefix}{number}\"}}");
             let body = format!("{{\"target\":{target},\"addresses\":[],\"multicast\":true}}");
-            Client::connect(server)?.send("POST", "/v1/attach", &body)
+            Client::connect_unix(socket)?.send("POST", "/v1/attach", &body)
         };
 
         let running: Vec<_> = (0..count)

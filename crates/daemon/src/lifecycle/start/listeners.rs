@@ -3,10 +3,11 @@
 use std::fs::Permissions;
 use std::io;
 use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::Context;
-use axum::Router;
+use axum::{Extension, Router};
 use linux::kernel::FirewallConfig;
 use platform::http::listen;
 use platform::net::{bind_error, mesh_bind_error};
@@ -16,7 +17,7 @@ use wire::Cidr;
 
 use crate::base::config::{self, Config, HostOptions, HttpOptions, MeshOptions};
 use crate::cluster::links;
-use crate::http::{self, Api};
+use crate::http::{self, Api, ControlSocket};
 
 /// What a listener serves.
 #[derive(Debug, Clone, Copy)]
@@ -110,7 +111,10 @@ impl Listeners {
         }
         Ok(Self {
             mesh: listeners,
-            http: HttpListeners(http),
+            http: HttpListeners {
+                all: http,
+                socket: ControlSocket(Path::new(&socket).into()),
+            },
         })
     }
 }
@@ -167,12 +171,15 @@ pub(super) fn port_of(address: &str) -> u16 {
 }
 
 /// The HTTP sockets, bound but not serving yet.
-pub(super) struct HttpListeners(Vec<(listen::Listener, Scope)>);
+pub(super) struct HttpListeners {
+    all: Vec<(listen::Listener, Scope)>,
+    socket: ControlSocket,
+}
 
 impl HttpListeners {
     /// Returns the URL of the status page, if the status listener is on TCP.
     pub(super) fn status_page(&self) -> Option<String> {
-        self.0.iter().find_map(|listener| match listener {
+        self.all.iter().find_map(|listener| match listener {
             (listen::Listener::Tcp(socket), Scope::Status) => {
                 socket.local_addr().ok().map(http::page_url)
             }
@@ -185,19 +192,13 @@ impl HttpListeners {
         self,
         api: &Arc<Api>,
         runtime_routes: &Router,
-        options: &HttpOptions,
+        _options: &HttpOptions,
         tasks: &Tasks,
     ) -> Vec<Task> {
-        let serving = self.0.into_iter().map(|(listener, scope)| {
+        let serving = self.all.into_iter().map(|(listener, scope)| {
             let router = scope.router(Arc::clone(api), runtime_routes);
-            listen::serve(
-                tasks,
-                scope.server(),
-                listener,
-                router,
-                options.control_group.clone(),
-                None,
-            )
+            let router = router.layer(Extension(self.socket.clone()));
+            listen::serve(tasks, scope.server(), listener, router, None, None)
         });
         serving.collect()
     }

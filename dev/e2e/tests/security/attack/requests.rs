@@ -76,25 +76,23 @@ fn oversized_requests_are_refused() {
     let Some(lab) = Lab::plain() else { return };
     let (host, pid, before) = launched(&lab);
     let large = vec![b'x'; 8 << 20];
-    for path in [
-        "/connect",
-        "/forget",
-        "/v1/attach",
-        "/v1/detach",
-        "/v1/expose",
+    for (path, refusal) in [
+        ("/connect", "413"),
+        ("/forget", "413"),
+        ("/v1/attach", "403"),
     ] {
         let json = "Content-Type: application/json\r\n";
         let length = format!("{json}Content-Length: {}", large.len());
         let answer = ask(&host, CONTROL, &post(path, &length, &large));
         assert!(
-            ["413", "nothing"].contains(&code_of(&answer)),
+            [refusal, "nothing"].contains(&code_of(&answer)),
             "{path}: {answer}"
         );
         let chunk = [&b"100000\r\n"[..], &large[..1 << 20], b"\r\n"].concat();
         let chunked = format!("{json}Transfer-Encoding: chunked");
         let answer = ask(&host, CONTROL, &post(path, &chunked, &chunk.repeat(4)));
         assert!(
-            ["413", "nothing"].contains(&code_of(&answer)),
+            [refusal, "nothing"].contains(&code_of(&answer)),
             "{path}: {answer}"
         );
     }
@@ -167,7 +165,10 @@ fn malformed_requests_get_an_error_response() {
             let answer = ask(&host, CONTROL, request.as_bytes());
             let code = code_of(&answer);
             assert!(
-                ["200", "400", "404", "405", "415", "500", "501", "502"].contains(&code),
+                [
+                    "200", "400", "403", "404", "405", "415", "500", "501", "502"
+                ]
+                .contains(&code),
                 "{method} {path}: {answer}"
             );
         }
