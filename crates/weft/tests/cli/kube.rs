@@ -27,17 +27,6 @@ fn a_mistake_names_its_cause_and_prints_no_manifest() {
         ("", String::new(), "use 'weft kube manifest'"),
         ("--image a", String::new(), "use 'weft kube manifest'"),
         ("manifst", String::new(), "manifest"),
-        ("manifest", String::new(), "add --secret weft"),
-        (
-            "manifest --secret a --no-encryption",
-            String::new(),
-            "either",
-        ),
-        (
-            "manifest --no-encryption",
-            daemon_set("CONN_LIMIT", "5"),
-            "only for a new cluster",
-        ),
         (
             "manifest --ipalloc-range 10.0.0.0",
             String::new(),
@@ -100,6 +89,20 @@ fn a_mistake_names_its_cause_and_prints_no_manifest() {
             err.contains(expected) && !err.contains("Hunter2"),
             "{arguments} {input}: {err}"
         );
+    }
+}
+
+#[test]
+fn only_a_new_cluster_needs_a_choice_about_encryption() {
+    let live = daemon_set("CONN_LIMIT", "5");
+    for (arguments, input, expected) in [
+        ("manifest", "", "add --secret weft"),
+        ("manifest --secret a --no-encryption", "", "either"),
+        ("manifest --no-encryption", &live, "only for a new cluster"),
+    ] {
+        let Answer { code, out, err } = kube(arguments, input);
+        let is_refused = code == 1 && out.is_empty();
+        assert!(is_refused && err.contains(expected), "{arguments}: {err}");
     }
 }
 
