@@ -40,6 +40,7 @@ use wire::{Cidr, IpFamilies, Ipv6Prefix};
 pub(crate) use environment::{BridgeSource, follow};
 pub(crate) use exposed::{EXPOSED, ExposedRecord, Exposure, IMPORTED};
 pub(crate) use families::Families;
+pub(crate) use stranded::container_name;
 use watch::NotificationSummary;
 pub use watch::watch;
 

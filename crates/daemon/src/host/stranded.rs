@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use host::{Link, LinkKind, Observed, display_name};
+use host::{IfaliasTag, Link, LinkKind, Observed, display_name};
 use platform::store::{Store, StoreError};
 use report::health::{Condition, Kind};
 use report::hosts::some_of;
@@ -51,6 +51,15 @@ pub(super) fn former_subnets(
     Ok(subnets.filter_map(|subnet| subnet.parse().ok()).collect())
 }
 
+/// Returns the name by which the operator knows the owner of an interface. For a Docker container, that is not its id.
+pub(crate) fn container_name(tag: &IfaliasTag) -> String {
+    if tag.is_container() && !tag.called().is_empty() {
+        tag.called().to_owned()
+    } else {
+        display_name(tag)
+    }
+}
+
 impl Host {
     /// Returns the conditions for containers on another bridge, and for addresses with the netmask of an earlier range.
     pub(super) fn find_stranded(&self, observed: &Observed) -> Vec<Condition> {
@@ -71,7 +80,7 @@ impl Host {
             let tags = ports.filter_map(|port| port.label.as_ref());
             let other = &bridge.name;
             report(
-                tags.map(display_name).collect(),
+                tags.map(container_name).collect(),
                 format!("attached to the bridge {other} instead of {own}"),
             );
         }
@@ -83,7 +92,7 @@ impl Host {
                 let address = inside.addresses.iter().find(is_in_subnet)?;
                 Some(format!(
                     "{} ({address})",
-                    display_name(port.label.as_ref()?)
+                    container_name(port.label.as_ref()?)
                 ))
             });
             let exposed = self.exposed.keys().filter(is_in_subnet);

@@ -149,6 +149,9 @@ fn a_standby_that_stops_working_is_reported_until_it_works_again() {
     }
 
     let [a, b] = lab.hosts(["a", "b"]);
+    for host in [&a, &b] {
+        host.set_environment("WEFT_WIREGUARD", "");
+    }
     a.launch(&["--encrypted-path=sleeve"]);
     b.join(&[&a]);
     a.wait_status("connections", |status| status.contains("standby=wireguard"));

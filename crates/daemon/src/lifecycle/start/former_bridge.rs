@@ -1,7 +1,6 @@
 //! What a start does with the bridge of the previous daemon after `weave-bridge` has changed.
 
 use anyhow::bail;
-use host::display_name;
 use linux::netlink::{Link, Netlink};
 use linux::network::bridge::{bridge_state, existing_mac};
 use platform::store::Store;
@@ -12,6 +11,7 @@ use wire::ethernet::MacAddr;
 use wire::quote::printable;
 
 use crate::base::config::HostOptions;
+use crate::host::container_name;
 use crate::state::reset::BRIDGE;
 
 /// The name prefixes of the ports that the daemon moves to the new bridge: those of the data plane and of `attach-bridge`.
@@ -38,7 +38,7 @@ pub(super) fn remove(options: &HostOptions, name: PeerName, store: &Store) -> an
     let users = bridge.ports.iter().filter(|port| !is_movable(port));
     let users = Vec::from_iter(users.map(|port| {
         let tag = port.label.as_ref();
-        tag.map_or_else(|| port.name.clone(), display_name)
+        tag.map_or_else(|| port.name.clone(), container_name)
     }));
     if !users.is_empty() {
         let users = printable(&some_of(&Vec::from_iter(users.iter().map(String::as_str))));
