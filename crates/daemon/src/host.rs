@@ -8,10 +8,11 @@
 mod checks;
 mod environment;
 mod exposed;
+mod exposure;
 mod families;
 mod ipv6;
 mod published_ports;
-mod stranded;
+pub(crate) mod stranded;
 mod watch;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,9 +39,8 @@ use tokio::sync::{mpsc, oneshot, watch as news};
 use wire::{Cidr, IpFamilies, Ipv6Prefix};
 
 pub(crate) use environment::{BridgeSource, follow};
-pub(crate) use exposed::{EXPOSED, ExposedRecord, Exposure, IMPORTED};
+pub(crate) use exposure::{EXPOSED, ExposedRecord, Exposure, IMPORTED};
 pub(crate) use families::Families;
-pub(crate) use stranded::container_name;
 use watch::NotificationSummary;
 pub use watch::watch;
 
@@ -283,11 +283,7 @@ impl Host {
         }
 
         let former_bridge = linux::network::bridge::bridge_state(&bridge.name)?;
-        let former_subnets = match range.zip(services.subnet) {
-            Some((range, subnet)) => stranded::former_subnets(&store, range, subnet)?,
-            None => BTreeSet::new(),
-        };
-
+        let default_subnet = services.subnet;
         let containers = Containers::default();
         let kernel = Kernel::new(ports, services, containers.clone());
         let mut host = Self {
@@ -311,7 +307,7 @@ impl Host {
             bridges: BTreeSet::new(),
             port_count: 0,
             former_mtu_bytes: former_bridge.map(|state| state.link.mtu_bytes),
-            former_subnets,
+            former_subnets: BTreeSet::new(),
             stranded: Vec::new(),
             troubles: Troubles::default(),
             containers,
@@ -323,6 +319,9 @@ impl Host {
         };
 
         host.restore_exposed()?;
+        if let Some((range, subnet)) = range.zip(default_subnet) {
+            host.record_range(range, subnet)?;
+        }
         host.check_prefix()?;
         if !linux::socket::inherited::is_handover_pending() {
             host.set_up()?;

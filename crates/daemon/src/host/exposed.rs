@@ -5,36 +5,13 @@ use std::net::IpAddr;
 use linux::network::bridge::{BridgeError, bridge_state};
 use linux::network::expose;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
 use wire::Cidr;
 
+use super::exposure::{EXPOSED, ExposedRecord, Exposure, IMPORTED};
 use super::{Host, HostError};
 
-/// The store key of the exposed addresses.
-pub(crate) const EXPOSED: &str = "exposed";
 /// The store key of the exposed addresses that only serve as gateways.
 const GATEWAYS: &str = "gateways";
-/// The store key of the record that a takeover from Weave Net leaves (`state::weave`).
-pub(crate) const IMPORTED: &str = "imported";
-
-/// How an address is exposed.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Exposure {
-    /// Whether traffic between its subnet and other networks is masqueraded.
-    pub(crate) masquerade: bool,
-    /// Whether every machine may route into its subnet, as with Weave Net. `None` keeps that as it is, and means no for a new address.
-    pub(crate) is_open: Option<bool>,
-}
-
-/// The stored form of an exposed address.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct ExposedRecord {
-    pub(crate) address: String,
-    pub(crate) masquerade: bool,
-    /// Absent if release 0.5.0 or a takeover wrote the record. The address is then open only on a host that was taken over.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) is_open: Option<bool>,
-}
 
 impl Host {
     /// Reads the addresses from the store and from the bridge.

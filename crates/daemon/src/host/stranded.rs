@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use host::{IfaliasTag, Link, LinkKind, Observed, display_name};
-use platform::store::{Store, StoreError};
+use platform::store::StoreError;
 use report::health::{Condition, Kind};
 use report::hosts::some_of;
 use serde::{Deserialize, Serialize};
@@ -23,34 +23,6 @@ struct RangeHistory {
     former_subnets: BTreeSet<String>,
 }
 
-/// Records the range and the default subnet, and returns the other default subnets that this host had in earlier ranges.
-pub(super) fn former_subnets(
-    store: &Store,
-    range: Cidr,
-    default_subnet: Cidr,
-) -> Result<BTreeSet<Cidr>, StoreError> {
-    let last: Option<RangeHistory> = store.get(RANGE_HISTORY)?;
-    let mut history = RangeHistory {
-        range: range.to_string(),
-        default_subnet: default_subnet.to_string(),
-        former_subnets: BTreeSet::new(),
-    };
-
-    if let Some(last) = &last {
-        history.former_subnets.clone_from(&last.former_subnets);
-        if last.range != history.range {
-            history.former_subnets.insert(last.default_subnet.clone());
-        }
-        history.former_subnets.remove(&history.default_subnet);
-    }
-    if last.as_ref() != Some(&history) {
-        store.put_eventually(RANGE_HISTORY, &history);
-    }
-
-    let subnets = history.former_subnets.iter();
-    Ok(subnets.filter_map(|subnet| subnet.parse().ok()).collect())
-}
-
 /// Returns the name by which the operator knows the owner of an interface. For a Docker container, that is not its id.
 pub(crate) fn container_name(tag: &IfaliasTag) -> String {
     if tag.is_container() && !tag.called().is_empty() {
@@ -61,6 +33,35 @@ pub(crate) fn container_name(tag: &IfaliasTag) -> String {
 }
 
 impl Host {
+    /// Records the range and the default subnet, and reads the other default subnets that this host had in earlier ranges.
+    pub(super) fn record_range(
+        &mut self,
+        range: Cidr,
+        default_subnet: Cidr,
+    ) -> Result<(), StoreError> {
+        let last: Option<RangeHistory> = self.store.get(RANGE_HISTORY)?;
+        let mut history = RangeHistory {
+            range: range.to_string(),
+            default_subnet: default_subnet.to_string(),
+            former_subnets: BTreeSet::new(),
+        };
+
+        if let Some(last) = &last {
+            history.former_subnets.clone_from(&last.former_subnets);
+            if last.range != history.range {
+                history.former_subnets.insert(last.default_subnet.clone());
+            }
+            history.former_subnets.remove(&history.default_subnet);
+        }
+        if last.as_ref() != Some(&history) {
+            self.store.put_eventually(RANGE_HISTORY, &history);
+        }
+
+        let subnets = history.former_subnets.iter();
+        self.former_subnets = subnets.filter_map(|subnet| subnet.parse().ok()).collect();
+        Ok(())
+    }
+
     /// Returns the conditions for containers on another bridge, and for addresses with the netmask of an earlier range.
     pub(super) fn find_stranded(&self, observed: &Observed) -> Vec<Condition> {
         let mut conditions = Vec::new();

@@ -21,7 +21,6 @@ use super::tables::{HOST, SCRATCH};
 use crate::netlink::nftables::{Nftables, Transaction, delete_tables};
 use crate::network::forwarding::Family;
 use crate::system::program;
-pub use access::{Access, Audience};
 pub(crate) use echo::render_echo_filter;
 pub(crate) use multicast::{
     delete_multicast_filter, has_multicast_filter, render_filter_removal, render_multicast_filter,
@@ -108,6 +107,28 @@ pub struct Exposed {
     pub masquerade: bool,
     /// Who may route into the subnet.
     pub audience: Audience,
+}
+
+/// Who may open connections through the host into a subnet, apart from those to published ports.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Audience {
+    /// The host's address exists only as the containers' gateway.
+    Nobody,
+    /// The sources of [`Access::sources`].
+    Sources,
+    /// Every machine that routes through the host, as with Weave Net.
+    Everybody,
+}
+
+/// The exceptions to the rule that only the host and its containers reach the network, and what else that rule covers.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Access {
+    /// The other machines that may route to exposed subnets and query the DNS server.
+    pub sources: BTreeSet<Cidr>,
+    /// The bridge of another network in the same Kubernetes cluster, whose pods may route to Weft's.
+    pub pod_bridge: Option<String>,
+    /// The addresses at which the DNS server listens, or is about to.
+    pub dns_servers: BTreeSet<SocketAddr>,
 }
 
 /// Why nftables rules could not be loaded.

@@ -150,7 +150,7 @@ fn a_standby_that_stops_working_is_reported_until_it_works_again() {
 
     let [a, b] = lab.hosts(["a", "b"]);
     for host in [&a, &b] {
-        host.set_environment("WEFT_WIREGUARD", "");
+        host.set_environment("WEFT_WIREGUARD", "auto");
     }
     a.launch(&["--encrypted-path=sleeve"]);
     b.join(&[&a]);

@@ -11,7 +11,7 @@ use wire::ethernet::MacAddr;
 use wire::quote::printable;
 
 use crate::base::config::HostOptions;
-use crate::host::container_name;
+use crate::host::stranded::container_name;
 use crate::state::reset::BRIDGE;
 
 /// The name prefixes of the ports that the daemon moves to the new bridge: those of the data plane and of `attach-bridge`.

@@ -2,39 +2,14 @@
 //! (docs/reference/firewall.md#access-from-other-machines).
 
 use std::cmp::Reverse;
-use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::net::{IpAddr, SocketAddr};
 
-use wire::Cidr;
-
-use super::{HostRules, close_chain, rule};
+use super::{Audience, HostRules, close_chain, rule};
 
 /// The interfaces whose DNS queries are always answered: the host's own, and the bridges that Docker and Podman name by
 /// default. Docker Engine does not list its bridges while it starts containers at boot.
 const LOCAL_INTERFACES: [&str; 3] = ["lo", "docker*", "podman*"];
-
-/// Who may open connections through the host into a subnet, apart from those to published ports.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Audience {
-    /// The host's address exists only as the containers' gateway.
-    Nobody,
-    /// The sources of [`Access::sources`].
-    Sources,
-    /// Every machine that routes through the host, as with Weave Net.
-    Everybody,
-}
-
-/// The exceptions to the rule that only the host and its containers reach the network, and what else that rule covers.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Access {
-    /// The other machines that may route to exposed subnets and query the DNS server.
-    pub sources: BTreeSet<Cidr>,
-    /// The bridge of another network in the same Kubernetes cluster, whose pods may route to Weft's.
-    pub pod_bridge: Option<String>,
-    /// The addresses at which the DNS server listens, or is about to.
-    pub dns_servers: BTreeSet<SocketAddr>,
-}
 
 impl HostRules {
     /// Renders the last rules of the input chain.
@@ -43,7 +18,8 @@ impl HostRules {
             let destination = match server.ip() {
                 IpAddr::V4(any) if any.is_unspecified() => "meta nfproto ipv4 ".to_owned(),
                 IpAddr::V6(any) if any.is_unspecified() => String::new(),
-                address => format!("{} daddr {address} ", family(address)),
+                IpAddr::V4(address) => format!("ip daddr {address} "),
+                IpAddr::V6(address) => format!("ip6 daddr {address} "),
             };
             let port = server.port();
             rule(
