@@ -89,7 +89,6 @@ pub(crate) fn node(encryption: bool) -> NodeStatus {
             unresolved: Vec::new(),
             resolved: [].into(),
             rejected: Vec::new(),
-            termination_count: 0,
             trusted_subnets: Vec::new(),
             ..MeshStatus::default()
         },
