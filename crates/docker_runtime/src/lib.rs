@@ -9,6 +9,7 @@ mod containers;
 mod guard;
 mod health_conditions;
 mod hosts_file;
+mod labels;
 mod libnetwork;
 mod outage;
 mod plugin_config;

@@ -14,8 +14,8 @@ use wire::quote::printable;
 
 use crate::client::{Docker, DockerError};
 use crate::health_conditions::{ContainerCondition, Troubles};
+use crate::labels::find_image;
 use crate::libnetwork::Plugin;
-use crate::policy_options::find_image;
 
 /// The conditions that this module reports.
 const KINDS: [Kind; 4] = [

@@ -9,7 +9,6 @@ use serde::de::IgnoredAny;
 use serde_json::Value;
 use wire::IpFamilies;
 
-use crate::containers::{EGRESS, INGRESS};
 use crate::labels::PackedLabels;
 
 /// The labels of a pod or a namespace.
@@ -207,10 +206,9 @@ impl Metadata {
     }
 
     fn has_container_rules(&self) -> bool {
-        let is_labelled = self
-            .labels
-            .as_ref()
-            .is_some_and(|labels| labels.contains_key(INGRESS) || labels.contains_key(EGRESS));
+        let is_labelled = self.labels.as_ref().is_some_and(|labels| {
+            labels.contains_key("weft.ingress") || labels.contains_key("weft.egress")
+        });
         let is_annotated = self.annotations.as_ref().is_some_and(|annotations| {
             annotations.ingress.is_some() || annotations.egress.is_some()
         });

@@ -26,7 +26,7 @@ use super::drivers::Plugin;
 use super::messages::EndpointRequest;
 use super::network_policies::{NetworkPolicy, forbids_other_drivers};
 use crate::client::{DockerError, ListEntry};
-use crate::policy_options::{labels_for_policy, select_labels};
+use crate::labels::{labels_for_policy, select_labels};
 
 /// How long the check waits for a sign of life from an Engine that has not served Weft yet. At boot, the Engine serves
 /// no requests until its containers run. They then start unchecked, and reconciliation checks them afterwards.

@@ -17,7 +17,7 @@ use super::compose::{self, Compose, NetworkKind};
 use super::joins::Joins;
 use super::refusal::Refusal;
 use crate::client::{Docker, DockerError};
-use crate::policy_options::select_labels;
+use crate::labels::select_labels;
 
 /// This file exists if SELinux is enabled. Containers can then read only files with a suitable SELinux label.
 const SELINUX: &str = "/sys/fs/selinux/enforce";
