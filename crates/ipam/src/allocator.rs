@@ -394,6 +394,21 @@ impl Ipam {
         self.finish(now);
     }
 
+    /// Reports that the stored rows come from a backup, and so may lack donations that we have made since. Our ranges are
+    /// then held as after a loss of state. Call it before any other event. Returns whether anything is held.
+    pub fn handle_restored_state(&mut self, now: Instant) -> bool {
+        let others = self.all_other_peers();
+        if self.ring.is_empty() || others.is_empty() {
+            return false;
+        }
+
+        let us = self.config.name;
+        self.disputes.record_lost_state();
+        self.hold_unknown_ranges(self.ring.owned_ranges(us).into_iter(), us, &others);
+        self.finish(now);
+        true
+    }
+
     /// Reports that another machine has our peer name, or with `None` that this is over. Meanwhile nothing is allocated
     /// or donated, and requests are refused with that reason.
     pub fn handle_namesake(&mut self, name_conflict: Option<DuplicatePeer>, now: Instant) {

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use wire::{Ipv4Cidr, PeerName, Range};
 
-use crate::address::Subnet;
+use crate::address::{Subnet, merge_ranges};
 use crate::refusal::Peer;
 use crate::ring::Ring;
 use crate::status::{
@@ -96,6 +96,17 @@ impl Shares {
     /// Returns the peers that own a part of the range.
     pub fn owners(&self) -> BTreeSet<PeerName> {
         self.ring.entries().iter().map(|entry| entry.peer).collect()
+    }
+
+    /// Returns the pieces of a subnet, each with the peer that owns it.
+    pub fn pieces_of(&self, subnet: Subnet) -> impl Iterator<Item = (Range, PeerName)> {
+        let segments = self.ring.segments();
+        segments.filter_map(move |(range, peer)| Some((range.intersection(subnet.range())?, peer)))
+    }
+
+    /// Returns the ranges that a peer owns, merged.
+    pub fn ranges_of(&self, peer: PeerName) -> Vec<Range> {
+        merge_ranges(self.ring.owned_ranges(peer))
     }
 
     /// Returns whether a subnet holds the start of a larger entry with addresses in use. Those are allocated from its start.

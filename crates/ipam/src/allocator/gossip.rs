@@ -359,7 +359,7 @@ impl Ipam {
 
     /// Returns all other peers that may exist: owners, reachable peers, and peers known only from gossip, because the
     /// mesh may lag behind.
-    fn all_other_peers(&self) -> BTreeSet<PeerName> {
+    pub(super) fn all_other_peers(&self) -> BTreeSet<PeerName> {
         let mut all = self.ring.owners();
         all.extend(self.mesh.reachable.iter());
         all.extend(self.mesh.nicknames.keys());
@@ -518,7 +518,7 @@ impl Ipam {
     }
 
     /// Holds back ranges that other peers assign to us and whose history we do not know.
-    fn hold_unknown_ranges(
+    pub(super) fn hold_unknown_ranges(
         &mut self,
         gained: impl Iterator<Item = Range>,
         sender: PeerName,

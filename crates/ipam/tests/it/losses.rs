@@ -1,6 +1,7 @@
 //! Property tests: after any donations, allocations and losses, a returning peer converges, and no address has two users
 //! (docs/internals/ipam.md, "Generations" and "Ranges that are held"; which property is for which rule: dev/xtask/src/tidy/claims/ipam-rules.tsv).
 
+mod backups;
 mod cuts;
 mod newcomers;
 mod objections;
