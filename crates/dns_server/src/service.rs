@@ -288,6 +288,11 @@ impl Dns {
         Ok(dns)
     }
 
+    /// Tells the server which subnets belong to one named network.
+    pub fn set_parts(&self, parts: names::zone::Parts) {
+        self.feed.send(ServerCommand::Parts(parts));
+    }
+
     /// Tells the server that this host's own names have been registered.
     pub fn mark_started(&self) {
         self.feed.send(ServerCommand::Started);

@@ -293,7 +293,7 @@ impl Responder {
             }
             ZoneLookup::NxDomain if zone.may_arrive(below) => return QueryAction::Wait,
             ZoneLookup::Addresses(replicas) => {
-                let replicas = networks::reachable(replicas, networks);
+                let replicas = networks::reachable(replicas, networks, zone);
                 zone.select(replicas, choice.is_near, &mut self.selected);
                 if self.selected.is_empty() {
                     let reason = "the host of this name cannot be reached";

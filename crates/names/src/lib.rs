@@ -38,7 +38,7 @@ pub use registry::{
     UNREACHABLE_ENTRIES_MAX, encode_for_weft,
 };
 pub use request::{
-    AddError, AddName, EXTERN, RemoveNames, RetainNames, SetIpv6Addresses, SuspendNames,
+    AddError, AddName, EXTERN, RemoveNames, RetainNames, SetIpv6Addresses, SetMacs, SuspendNames,
 };
 pub use scoped_network::Network;
 pub use snapshot::{NamesCounts, NamesSnapshot, RegistryEntry};

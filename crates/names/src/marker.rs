@@ -2,15 +2,17 @@
 //!
 //! An entry has room only for an IPv4 address. To say that the address also exists in IPv6, its owner registers it
 //! once more under the name `~ipv6.PREFIX.DOMAIN`, which Weave Net relays like any other. The tilde sorts last, so
-//! peers that do not know markers still answer a PTR query with the real name. There are four more kinds of marker.
+//! peers that do not know markers still answer a PTR query with the real name. There are five more kinds of marker.
 //! `~held.NAME` stands for a name of a suspended container. `~held.~stopping.DOMAIN` lists the addresses of
 //! containers that are being stopped.
 //! `~ipv6.~ptr.NAME` says that NAME is the reverse name of an address. `~ipv6.~net.…` stands for a [named network](crate::networks).
+//! `~ipv6.~mac.MAC.DOMAIN` says that a container of its origin was given that MAC address.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use wire::Ipv6Prefix;
+use wire::ethernet::MacAddr;
 
 use crate::Hostname;
 
@@ -24,6 +26,8 @@ pub(crate) const STOPPING_LABEL: &str = "~stopping.";
 pub(crate) const REVERSE_LABELS: &str = "~ipv6.~ptr.";
 /// The first labels of the marker for a named network.
 pub(crate) const NETWORK_LABELS: &str = "~ipv6.~net.";
+/// The first labels of the marker for a given MAC address.
+pub(crate) const MAC_LABELS: &str = "~ipv6.~mac.";
 
 /// Which of this peer's addresses exist in IPv6.
 #[derive(Debug)]
@@ -61,6 +65,18 @@ pub(crate) fn reverse_marker_name(name: &Hostname) -> Option<Hostname> {
 /// Returns the reverse name that a marker stands for, if it is such a marker.
 pub(crate) fn marked_reverse_name(marker: &Hostname) -> Option<Hostname> {
     Hostname::parse(marker.folded().strip_prefix(REVERSE_LABELS)?).ok()
+}
+
+/// Returns the name of the marker for a given MAC address, unless the domain is too long for it.
+pub(crate) fn mac_marker_name(mac: MacAddr, domain: &Hostname) -> Option<Hostname> {
+    let digits = mac.to_string().replace(':', "-");
+    Hostname::parse(&format!("{MAC_LABELS}{digits}.{}", domain.folded())).ok()
+}
+
+/// Returns the MAC address that a marker stands for, if it is such a marker.
+pub(crate) fn marked_mac(marker: &Hostname) -> Option<MacAddr> {
+    let rest = marker.folded().strip_prefix(MAC_LABELS)?;
+    rest.split('.').next()?.replace('-', ":").parse().ok()
 }
 
 /// Returns whether a name is that of an IPv6 marker.

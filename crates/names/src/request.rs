@@ -5,6 +5,8 @@ use std::net::Ipv4Addr;
 
 use wire::Ipv6Prefix;
 
+use wire::ethernet::MacAddr;
+
 use crate::Hostname;
 
 /// The container id of names for addresses that belong to no container.
@@ -104,3 +106,7 @@ pub enum AddError {
         limit: usize,
     },
 }
+
+/// A request that says which MAC addresses this peer's containers were given by their users. It replaces the previous one.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SetMacs(pub BTreeSet<MacAddr>);

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use wire::{Cidr, Ipv4Cidr};
 
 use crate::key::NameKey;
+use crate::zone::Zone;
 
 /// The longest label, in characters (RFC 1035, 2.3.4).
 const LABEL_CHARS_MAX: usize = 63;
@@ -14,13 +15,13 @@ const SUFFIX_CHARS_MAX: usize = 100;
 /// A network in a client's [scope](crate::answer::Scope).
 ///
 /// Its suffix may also be that of a Compose project, or of a network whose name differs only in case. Only the addresses
-/// in its subnet therefore count as its own.
+/// in its subnets therefore count as its own.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
     /// The suffix in [`NameKey`] form.
     key: Box<[u8]>,
     /// A [project](Self::of_project) and the [shared network](Self::shared) have none.
-    subnet: Option<Cidr>,
+    subnet: Option<Ipv4Cidr>,
 }
 
 impl Network {
@@ -28,7 +29,7 @@ impl Network {
     pub fn new(name: &str, subnet: Ipv4Cidr) -> Self {
         Self {
             key: NameKey::from_text(&Self::suffix(name)).as_bytes().into(),
-            subnet: Some(subnet.into()),
+            subnet: Cidr::from(subnet).network().ipv4(),
         }
     }
 
@@ -70,14 +71,14 @@ impl Network {
         &self.key
     }
 
-    pub(crate) fn contains(&self, address: Ipv4Addr) -> bool {
+    pub(crate) fn contains(&self, zone: &Zone, address: Ipv4Addr) -> bool {
         self.subnet
-            .is_some_and(|subnet| subnet.contains(address.into()))
+            .is_some_and(|subnet| zone.is_in_network(subnet, address))
     }
 
     /// Returns whether a name with this network's suffix and this address is one of its names.
-    pub(crate) fn counts(&self, address: Ipv4Addr) -> bool {
-        self.subnet.is_none() || self.contains(address)
+    pub(crate) fn counts(&self, zone: &Zone, address: Ipv4Addr) -> bool {
+        self.subnet.is_none() || self.contains(zone, address)
     }
 }
 

@@ -9,9 +9,10 @@ use wire::{Ipv6Prefix, PeerName};
 use crate::Hostname;
 use crate::choice::Choice;
 use crate::clock::ClockSkew;
-use crate::marker::{NETWORK_LABELS, is_marker, marker_name};
+use crate::marker::{MAC_LABELS, NETWORK_LABELS, is_marker, marked_mac, marker_name};
 use crate::networks::{NETWORKS_MAX, Network};
 use crate::origin_table::{Entries, markers_among};
+use wire::ethernet::MacAddr;
 
 /// One entry of the replicated DNS name table: a name that a peer has registered for a container address, or the
 /// tombstone of a deleted one.
@@ -75,6 +76,15 @@ impl NamesSnapshot {
                 .take_while(|marker| marker.hostname.folded() >= NETWORK_LABELS);
             let networks = markers.filter_map(Network::from_marker).take(NETWORKS_MAX);
             networks.map(|network| (*origin, network))
+        })
+    }
+
+    /// Returns the MAC addresses that the containers of this peer and all reachable peers were given, each with its peer.
+    pub fn macs(&self) -> impl Iterator<Item = (PeerName, MacAddr)> {
+        self.tables.iter().flat_map(|(origin, entries)| {
+            let markers =
+                markers_among(entries).take_while(|marker| marker.hostname.folded() >= MAC_LABELS);
+            markers.filter_map(|marker| Some((*origin, marked_mac(&marker.hostname)?)))
         })
     }
 

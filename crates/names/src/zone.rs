@@ -11,7 +11,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use wire::{Ipv6Prefix, PeerName};
+use wire::{Cidr, Ipv4Cidr, Ipv6Prefix, PeerName};
 
 use crate::choice::Choice;
 use crate::key::{Labels, NameKey};
@@ -21,6 +21,9 @@ use crate::rank::{Rank, select_best};
 use crate::{AddressRecord, Hostname, Outlook, Recall, ZoneChange};
 use history::FormerNames;
 pub use history::LastSeen;
+
+/// The other subnets of each named network that has several, by each of its subnets.
+pub type Parts = BTreeMap<Ipv4Cidr, BTreeSet<Ipv4Cidr>>;
 
 /// The address records of one domain, and the reverse mapping from addresses to names.
 #[derive(Debug)]
@@ -48,6 +51,7 @@ pub struct Zone {
     /// The names that have a remembered record of each peer.
     remembered: BTreeMap<PeerName, BTreeSet<Arc<[u8]>>>,
     outlook: Outlook,
+    parts: Parts,
     us: PeerName,
     /// Whether this host's own names are still being registered.
     is_starting: bool,
@@ -125,6 +129,7 @@ impl Zone {
             stopping: HashMap::new(),
             remembered: BTreeMap::new(),
             outlook: Outlook::default(),
+            parts: Parts::new(),
             us: PeerName::UNKNOWN,
             is_starting: false,
         }
@@ -146,6 +151,17 @@ impl Zone {
     /// Sets whether this host's own names are still being registered.
     pub const fn set_starting(&mut self, is_starting: bool) {
         self.is_starting = is_starting;
+    }
+
+    /// Sets which subnets belong to one named network.
+    pub fn set_parts(&mut self, parts: Parts) {
+        self.parts = parts;
+    }
+
+    /// Returns whether an address is in the named network that has this subnet.
+    pub(crate) fn is_in_network(&self, subnet: Ipv4Cidr, address: Ipv4Addr) -> bool {
+        let contains = |subnet: &Ipv4Cidr| Cidr::from(*subnet).contains(address.into());
+        contains(&subnet) || self.parts.get(&subnet).into_iter().flatten().any(contains)
     }
 
     /// Returns whether a name that is not in the zone may still arrive, so that a query for it should wait.

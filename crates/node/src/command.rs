@@ -163,6 +163,8 @@ pub enum Command {
     SetIpv6Addresses(names::SetIpv6Addresses),
     /// See [`names::networks::SetNetworks`].
     SetNetworks(names::networks::SetNetworks),
+    /// See [`names::SetMacs`].
+    SetMacs(names::SetMacs),
     /// See [`TestTunnel`].
     TestTunnel(LinkId),
     /// See [`RelayReport`].
@@ -441,6 +443,18 @@ impl Ask for names::SuspendNames {
 
     fn command(self) -> Command {
         Command::SuspendNames(self)
+    }
+
+    fn read(reply: Reply) -> Option<()> {
+        matches!(reply, Reply::Done).then_some(())
+    }
+}
+
+impl Ask for names::SetMacs {
+    type Reply = ();
+
+    fn command(self) -> Command {
+        Command::SetMacs(self)
     }
 
     fn read(reply: Reply) -> Option<()> {

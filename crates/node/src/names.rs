@@ -102,6 +102,10 @@ impl Names {
         self.registry.set_networks(which, now);
     }
 
+    pub(crate) fn set_macs(&mut self, which: &names::SetMacs, now: Instant) {
+        self.registry.set_macs(which, now);
+    }
+
     /// Marks the registry's view as outdated if this output of the mesh may affect it.
     pub(crate) fn watch(&mut self, output: &MeshOutput) {
         self.is_stale |= match output {

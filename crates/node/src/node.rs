@@ -554,6 +554,7 @@ impl Node {
             Command::SetNetworks(which) => {
                 Some(self.change_names(|names| names.set_networks(&which, now)))
             }
+            Command::SetMacs(which) => Some(self.change_names(|names| names.set_macs(&which, now))),
             Command::SuspendNames(which) => {
                 Some(self.change_names(|names| names.suspend(&which, now)))
             }

@@ -12,7 +12,7 @@ use linux::socket::datagrams::ServerSocket;
 use names::ZoneChange;
 use names::answer::Scope;
 use names::upstream::ExchangeId;
-use names::zone::LastSeen;
+use names::zone::{LastSeen, Parts};
 use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, eventfd};
 use tokio::sync::oneshot;
@@ -27,6 +27,8 @@ pub(super) enum ServerCommand {
     Started,
     /// Resolve this client's unqualified names in this scope.
     Scope(IpAddr, Scope),
+    /// These subnets belong to one named network.
+    Parts(Parts),
     /// Forget the names that have been gone for too long, and reply with those that are known.
     ReviewHistory(oneshot::Sender<LastSeen>),
     /// Start listening on this socket.

@@ -342,6 +342,7 @@ impl Server {
                     self.scopes.mark_complete();
                 }
                 ServerCommand::Scope(client, scope) => self.scopes.set(client, scope),
+                ServerCommand::Parts(parts) => self.zone.set_parts(parts),
                 ServerCommand::ReviewHistory(reply) => {
                     // The daemon may be stopping.
                     let _ = reply.send(self.zone.review_history(clock::unix_time()));

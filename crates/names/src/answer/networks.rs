@@ -52,7 +52,7 @@ impl Responder {
                 QueryAction::Reply(&self.reply)
             }
             Subject::Address(address) | Subject::Ipv6Address(address)
-                if is_in_any(networks, address) && zone.may_arrive(&[]) =>
+                if is_in_any(networks, zone, address) && zone.may_arrive(&[]) =>
             {
                 QueryAction::Wait
             }
@@ -71,16 +71,19 @@ impl Responder {
 pub(super) fn reachable<'a>(
     replicas: &'a [Replica],
     networks: &'a [Network],
+    zone: &'a Zone,
 ) -> impl Iterator<Item = &'a Replica> {
-    let is_member = |replica: &Replica| is_in_any(networks, replica.address);
+    let is_member = |replica: &Replica| is_in_any(networks, zone, replica.address);
     let has_member = !networks.is_empty() && replicas.iter().any(is_member);
     replicas
         .iter()
         .filter(move |replica| !has_member || is_member(replica))
 }
 
-fn is_in_any(networks: &[Network], address: Ipv4Addr) -> bool {
-    networks.iter().any(|network| network.contains(address))
+fn is_in_any(networks: &[Network], zone: &Zone, address: Ipv4Addr) -> bool {
+    networks
+        .iter()
+        .any(|network| network.contains(zone, address))
 }
 
 /// Looks a name up as `NAME` and as `NAME.NETWORK` in each network. The first network that has it decides.
@@ -99,7 +102,7 @@ fn find<'a>(networks: &'a [Network], zone: &Zone, key: &NameKey) -> NetworkLooku
             if let (ZoneLookup::Addresses(replicas), _) = zone.resolve(below)
                 && replicas
                     .iter()
-                    .any(|replica| network.counts(replica.address))
+                    .any(|replica| network.counts(zone, replica.address))
             {
                 lookup.found = Some((network, in_network));
                 return lookup;
@@ -118,7 +121,7 @@ fn find<'a>(networks: &'a [Network], zone: &Zone, key: &NameKey) -> NetworkLooku
 /// Returns the reverse name of an address in one of the networks, without the domain: `CONTAINER.NETWORK`.
 fn name_in_network(networks: &[Network], zone: &Zone, address: Ipv4Addr) -> Option<Hostname> {
     let name = zone.name_of(address)?;
-    if !is_in_any(networks, address) || !name.is_within(zone.domain()) {
+    if !is_in_any(networks, zone, address) || !name.is_within(zone.domain()) {
         return None;
     }
     let length = name.as_str().len() - zone.domain().as_str().len();

@@ -338,6 +338,25 @@ fn a_client_in_a_project_gets_no_other_projects_short_name() {
 }
 
 #[test]
+fn a_client_gets_the_addresses_in_all_parts_of_its_network() {
+    let mut story = Story::new();
+    for address in ["10.40.0.1", "10.43.0.1", "10.44.0.1"] {
+        story
+            .change(&format!("+ db.back.weave.local {address}"))
+            .unwrap();
+    }
+    let [own, part] = ["10.40.0.0/22", "10.43.0.0/22"].map(|subnet| subnet.parse().unwrap());
+    let scope = Scope::Networks {
+        networks: vec![Network::new("back", own)],
+        forwards: true,
+    };
+
+    assert_eq!(story.summary(&scope, Rtype::A, "db"), "10.40.0.1");
+    story.zone.set_parts([(own, [part].into())].into());
+    assert_eq!(story.summary(&scope, Rtype::A, "db"), "10.40.0.1 10.43.0.1");
+}
+
+#[test]
 fn a_client_in_named_networks_gets_only_their_names_and_addresses() {
     let mut story = Story::new();
     for line in [

@@ -1,13 +1,16 @@
 //! Keeps this peer's [IPv6 markers](crate::marker) in step with its names and with the addresses on its interfaces.
 
 use std::collections::BTreeSet;
+use std::net::Ipv4Addr;
 use std::time::Instant;
 
 use super::Registry;
-use crate::SetIpv6Addresses;
-use crate::marker::{Markers, NETWORK_LABELS, is_ipv6_marker, is_marker, marker_name};
+use crate::marker::{
+    MAC_LABELS, Markers, NETWORK_LABELS, is_ipv6_marker, is_marker, mac_marker_name, marker_name,
+};
 use crate::networks::SetNetworks;
 use crate::origin_table::{EntryKey, Revision};
+use crate::{SetIpv6Addresses, SetMacs};
 
 impl Markers {
     /// Returns the IPv6 marker for one of our names, or `None` if its address does not exist in IPv6.
@@ -43,10 +46,26 @@ impl Registry {
         let markers = networks
             .iter()
             .filter_map(|network| network.marker(&self.domain));
-        let wanted = BTreeSet::from_iter(markers);
-        let is_outdated = |key: &EntryKey| {
-            key.hostname.folded().starts_with(NETWORK_LABELS) && !wanted.contains(key)
-        };
+        self.replace_markers(NETWORK_LABELS, markers.collect(), now);
+    }
+
+    /// Publishes the MAC addresses that this peer's containers were given. Until the first call, the markers of the previous
+    /// daemon stay as they are.
+    pub fn set_macs(&mut self, SetMacs(macs): &SetMacs, now: Instant) {
+        let markers = macs.iter().filter_map(|mac| {
+            Some(EntryKey {
+                hostname: mac_marker_name(*mac, &self.domain)?,
+                container: "weave:mac".into(),
+                address: Ipv4Addr::UNSPECIFIED,
+            })
+        });
+        self.replace_markers(MAC_LABELS, markers.collect(), now);
+    }
+
+    /// Makes `wanted` our only markers that begin with these labels.
+    fn replace_markers(&mut self, labels: &str, wanted: BTreeSet<EntryKey>, now: Instant) {
+        let is_outdated =
+            |key: &EntryKey| key.hostname.folded().starts_with(labels) && !wanted.contains(key);
         self.tombstone_own(is_outdated, now);
         wanted
             .into_iter()
