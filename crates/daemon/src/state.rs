@@ -3,4 +3,5 @@
 pub(crate) mod directories;
 pub mod peer_name;
 pub mod reset;
+pub(crate) mod stamp;
 pub mod weave;

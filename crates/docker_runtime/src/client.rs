@@ -362,6 +362,23 @@ impl Docker {
             .await
     }
 
+    /// Disconnects a container from a network.
+    pub(crate) async fn disconnect_container(
+        &self,
+        network: &str,
+        container: &str,
+    ) -> Result<(), DockerError> {
+        if !is_reference(network) {
+            return Err(DockerError::NoSuchNetwork(network.to_owned()));
+        }
+        let request = serde_json::json!({ "Container": container }).to_string();
+        self.post(
+            &format!("networks/{network}/disconnect"),
+            request.into_bytes(),
+        )
+        .await
+    }
+
     async fn post(&self, path: &str, request: Vec<u8>) -> Result<(), DockerError> {
         let path = versioned(self.negotiate().await?, path);
         let (status, body) = self.send(Method::POST, &path, request).await?;

@@ -23,6 +23,7 @@ mod reconcile;
 mod reports;
 mod sandboxes;
 mod signals;
+mod tenant;
 mod unenforced;
 
 use std::sync::{Arc, OnceLock};

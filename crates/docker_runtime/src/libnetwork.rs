@@ -19,6 +19,7 @@ mod own_rules;
 mod pools;
 mod requester;
 mod start_check;
+mod stranded;
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
@@ -112,7 +113,6 @@ impl Bound {
             default_network: self.default_network,
             pools: Mutex::default(),
             pass_wanted: tokio::sync::Notify::new(),
-            tasks: tasks.clone(),
             setup: self.setup,
             networks: Mutex::new(store.get(NETWORKS)?.unwrap_or_default()),
             policies: Mutex::new(store.get(network_policies::RECORD)?.unwrap_or_default()),
@@ -138,7 +138,6 @@ impl Bound {
                 "Docker plugin",
                 listener,
                 router,
-                None,
                 Some(Arc::clone(&daemon.commands)),
             ));
         }

@@ -30,6 +30,7 @@ use crate::outage::{Consequence, Outage};
 use crate::process;
 use crate::projects::Projects;
 use crate::proxy::Proxy;
+use crate::tenant::tenant;
 use crate::unenforced::LateCheck;
 
 /// The interval between full reconciliations of all containers and networks.
@@ -462,8 +463,9 @@ impl Reconciler {
         }
         self.keep_ipv6_off(&container).await;
         let has_named_pair = self.name_pairs(&container).await;
+        let tenant = tenant(&container.name, id, Some(&container.labels));
         self.endpoints
-            .remember_container(id, &container.name, container.waits)
+            .remember_container(id, tenant, container.waits)
             .await;
         let pair_addresses = self.endpoints.pair_addresses(id);
         // With network policy, the driver assigns a veth pair to its container before the start. `name_pairs` then

@@ -290,6 +290,7 @@ fn link(index: u32, name: &str, kind: LinkKind) -> Link {
         max_mtu_bytes: 0,
         up: false,
         master: None,
+        group: 0,
         hairpin: None,
         forwarding: None,
         peer_index: None,

@@ -77,6 +77,8 @@ pub struct Link {
     pub up: bool,
     /// Index of the bridge it is a port of.
     pub master: Option<u32>,
+    /// The link group, which is 0 unless it was set.
+    pub group: u32,
     /// Hairpin mode, for bridge ports.
     pub hairpin: Option<bool>,
     /// Whether a bridge port is in the forwarding state; a port that has just come up is not yet.

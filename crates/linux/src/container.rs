@@ -6,6 +6,7 @@ pub mod attachments;
 pub mod libnetwork_veth;
 pub(crate) mod namespace_id;
 pub mod namespace_watch;
+pub mod part_routes;
 pub mod port_monitor;
 pub mod published;
 pub mod resolver;

@@ -79,7 +79,7 @@ pub struct AddRequest {
     /// The options of network policy, such as `weft.ingress`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policy: BTreeMap<String, String>,
-    /// The ports to publish. Without `--policy`, the daemon publishes only those of Podman, and warns of others.
+    /// The ports to publish. Without `--policy`, the daemon publishes only those of Podman, and refuses others.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub ports: Vec<PublishedPort>,
     /// Makes `id.network` a named network, which has its own subnet and DNS names on all hosts.

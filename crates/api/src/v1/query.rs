@@ -70,6 +70,8 @@ pub enum Query {
     Storage(super::containers::StorageQuestion),
     /// Some of its containers that do not run. The reply is a list of [`InactiveContainer`](super::containers::InactiveContainer).
     Inactive(super::containers::InactiveQuestion),
+    /// Whether it has allocated any address between these two, inclusive. The reply is a list with one such address, or none.
+    Allocated([Ipv4Addr; 2]),
 }
 
 /// An address of a Kubernetes pod, with the names that its runtime gave.

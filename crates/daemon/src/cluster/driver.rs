@@ -527,6 +527,12 @@ impl Driver {
     fn execute_outputs(&mut self) {
         while !self.node.turn().is_empty() {
             let outputs = self.node.end_turn(|records| {
+                if records
+                    .iter()
+                    .any(|record| matches!(record, node::Record::Rows(_)))
+                {
+                    self.shared.allocator_writes.send_replace(());
+                }
                 self.writes.begin_records(records);
                 Poll::Pending
             });

@@ -1,6 +1,7 @@
 //! Answers diagnostic queries, those of other peers and this host's own, and asks them of any peer (`api::v1::query`).
 
 use std::collections::BTreeMap;
+use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -178,6 +179,7 @@ impl Responder {
                 serde_json::to_value(self.storage(question).await.unwrap_or_default())
             }
             Query::Inactive(question) => serde_json::to_value(self.inactive(&question).await),
+            Query::Allocated(ends) => serde_json::to_value(self.allocated(ends).await?),
             Query::Absence(notice) => return self.take_notice(&notice).await,
             Query::Absences => {
                 let now = clock::unix_time().as_secs();
@@ -252,6 +254,11 @@ impl Responder {
         }
         found.truncate(INACTIVE_MAX);
         found
+    }
+
+    async fn allocated(&self, [first, last]: [Ipv4Addr; 2]) -> Option<Vec<Ipv4Addr>> {
+        let found = self.endpoints.networks().allocated_in(first..=last).await;
+        Some(Vec::from_iter(found.ok()?))
     }
 
     async fn flows(&self, request: PageRequest) -> Option<Page> {

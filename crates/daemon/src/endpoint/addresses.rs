@@ -92,6 +92,9 @@ pub enum AddressError {
         /// The requested address.
         wanted: Ipv4Cidr,
     },
+    /// The requested IP or MAC address cannot work, because a network or another container has it.
+    #[error("{0}")]
+    Conflict(String),
     /// Address allocation is off.
     #[error("IP address allocation must be enabled to use 'net:'")]
     NotEnabled,
@@ -118,6 +121,7 @@ impl AddressError {
             Self::NotEnabled => Some(Refusal::Disabled.code()),
             Self::Busy
             | Self::OtherPrefix { .. }
+            | Self::Conflict(_)
             | Self::InvalidPolicy(_)
             | Self::NotAdmitted(_)
             | Self::Host(_)

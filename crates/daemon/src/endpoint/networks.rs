@@ -3,7 +3,10 @@
 //! A runtime [joins](NamedNetworks::join) a network, and then allocates in its subnet. This module tells the peers, keeps other
 //! allocations out of the subnet, and isolates the ports of its members.
 
+mod choice;
+mod error;
 mod known;
+mod separation;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -11,23 +14,25 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dns_server::Dns;
 use ipam::address::Subnet;
-use ipam::snapshot::IpamCounts;
 use ipam::{Allocate, Free, Order, Remember, WaitPolicy};
-use linux::netfilter::isolation;
-use names::networks::{NAME_BYTES_MAX, NETWORKS_MAX, Network, SetNetworks, Surroundings};
+use names::networks::{NAME_BYTES_MAX, NETWORKS_MAX, Network, SetNetworks};
 use node::NodeSnapshot;
 use parking_lot::Mutex;
 use platform::clock;
 use platform::store::Store;
-use platform::task::{self, Task, Tasks};
+use platform::task::{Task, Tasks};
 use sha2::{Digest as _, Sha256};
+use wire::Ipv4Cidr;
 use wire::quote::printable;
-use wire::{Cidr, Ipv4Cidr};
 
 use super::addresses::{AddressError, Allocator};
+use super::table::Table;
 use crate::cluster::driver::Handle;
-use crate::host::{HostError, HostHandle};
+use crate::host::HostHandle;
+use choice::Facts;
+pub use error::NetworkError;
 use known::Known;
 use summary::Summary;
 
@@ -60,46 +65,6 @@ impl WantedNetwork<'_> {
     }
 }
 
-/// Why a network cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum NetworkError {
-    /// The daemon runs with `--no-dns` or without a range.
-    #[error(
-        "a network that spans hosts by its name needs Weft's address allocation and DNS, and one of them is off"
-    )]
-    Disabled,
-    /// The name does not fit into a marker.
-    #[error("the name of the network has more than {NAME_BYTES_MAX} bytes: choose a shorter one")]
-    LongName,
-    /// The host has as many networks as it can publish.
-    #[error("this host has {NETWORKS_MAX} networks: remove one")]
-    TooMany,
-    /// Every subnet of this range is taken.
-    #[error(
-        "no subnet of {0} is free for the network: remove another network, or create this one with --subnet"
-    )]
-    NoSubnet(Ipv4Cidr),
-    /// This subnet does not fit the range and the default subnet.
-    #[error(
-        "the subnet {0} must be a part of Weft's range {1}, and leave room for the default subnet {2}: choose another, or leave it out"
-    )]
-    OutsideRange(Ipv4Cidr, Subnet, Subnet),
-    /// This subnet overlaps that of the network with this name.
-    #[error("the subnet {0} overlaps {1} of the network {name}: choose another, or leave it out", name = printable(.2))]
-    Overlap(Ipv4Cidr, Ipv4Cidr, String),
-    /// A container outside the network has this address in this subnet.
-    #[error(
-        "the subnet {0} holds {1}, which a container outside the network has: choose another, or leave it out"
-    )]
-    Occupied(Ipv4Cidr, Ipv4Addr),
-    /// The nftables rules cannot be loaded.
-    #[error("cannot isolate the network: {0}")]
-    NotIsolated(String),
-    /// The allocator or the host has failed.
-    #[error(transparent)]
-    Address(#[from] AddressError),
-}
-
 /// The named networks of this host, and what it knows of other hosts'; cheap to clone.
 #[derive(Clone)]
 pub struct NamedNetworks(Arc<Shared>);
@@ -109,28 +74,32 @@ struct Shared {
     allocator: Allocator,
     host: HostHandle,
     store: Arc<Store>,
+    table: Table,
+    dns: Option<Dns>,
     known: Mutex<Known>,
     summary: Mutex<Summary>,
     /// What was last put into effect. The lock is held for the whole of a change.
     applied: tokio::sync::Mutex<Option<Known>>,
-}
-
-/// The state of the node at one moment.
-struct Facts {
-    node: Arc<NodeSnapshot>,
-    ipam: IpamCounts,
-    /// The addresses that are allocated on this host.
-    held: Vec<Ipv4Addr>,
+    routed: Mutex<separation::Routed>,
 }
 
 impl NamedNetworks {
-    pub(super) fn new(driver: Handle, host: HostHandle, store: Arc<Store>) -> Self {
+    pub(super) fn new(
+        driver: Handle,
+        host: HostHandle,
+        store: Arc<Store>,
+        table: Table,
+        dns: Option<Dns>,
+    ) -> Self {
         Self(Arc::new(Shared {
             allocator: Allocator::new(driver.clone()),
             driver,
             host,
             known: Mutex::new(Known::load(&store)),
             store,
+            table,
+            dns,
+            routed: Mutex::default(),
             summary: Mutex::default(),
             applied: tokio::sync::Mutex::default(),
         }))
@@ -159,7 +128,7 @@ impl NamedNetworks {
     pub fn overlapping(&self, subnet: Ipv4Cidr) -> Option<Network> {
         let known = self.0.known.lock();
         known
-            .present()
+            .reserved()
             .find(|network| network.overlaps(subnet))
             .cloned()
     }
@@ -170,8 +139,10 @@ impl NamedNetworks {
         let known = self.0.known.lock();
         let [source, destination] =
             [from, to].map(|address| known.present().find(|network| network.contains(address)));
-        let destination = destination
-            .filter(|network| !network.contains(from) && range.contains(from.to_bits()))?;
+        let destination = destination.filter(|network| {
+            let is_part = source.is_some_and(|own| known.parts_of(own).contains(&network.subnet));
+            !network.contains(from) && !is_part && range.contains(from.to_bits())
+        })?;
 
         let name = printable(&destination.name);
         let elsewhere = source.map_or_else(
@@ -185,38 +156,6 @@ impl NamedNetworks {
 
     pub(crate) fn summary(&self) -> Summary {
         self.0.summary.lock().clone()
-    }
-
-    /// Fails if no network can have a subnet, whatever its name. `None` stands for one that Weft chooses.
-    pub async fn check_subnet(&self, subnet: Option<Ipv4Cidr>) -> Result<(), NetworkError> {
-        let ipam = self.facts().await?.ipam;
-        let Some(subnet) = subnet else {
-            return Ok(());
-        };
-        if !known::is_possible(subnet, &ipam) {
-            return Err(NetworkError::OutsideRange(
-                subnet,
-                ipam.range,
-                ipam.default_subnet,
-            ));
-        }
-        if let Some(other) = self
-            .overlapping(subnet)
-            .filter(|other| other.subnet != subnet)
-        {
-            return Err(NetworkError::Overlap(subnet, other.subnet, other.name));
-        }
-
-        let is_stranger = |address: &Ipv4Addr| {
-            Cidr::from(subnet).contains((*address).into()) && self.containing(*address).is_none()
-        };
-        let holdings = self.0.allocator.holdings().await?.unwrap_or_default();
-        let of_containers = holdings.iter().filter(|holding| holding.is_container);
-        let cidrs = of_containers.flat_map(|holding| &holding.cidrs);
-        match cidrs.map(Ipv4Cidr::address).find(is_stranger) {
-            Some(address) => Err(NetworkError::Occupied(subnet, address)),
-            None => Ok(()),
-        }
     }
 
     /// Makes a network one of this host's, and returns its subnet. Call it before each allocation, because a chosen subnet can
@@ -234,8 +173,9 @@ impl NamedNetworks {
 
         let subnet = match wanted.subnet {
             Some(subnet) => facts.check_fixed(&known, wanted.name, subnet)?,
-            None => facts
-                .choose(&known, wanted.name, true)
+            None => self
+                .choose(&facts, &known, wanted.name, true)
+                .await
                 .ok_or(NetworkError::NoSubnet(facts.range()))?,
         };
         let network = Network {
@@ -264,19 +204,6 @@ impl NamedNetworks {
         Ok(())
     }
 
-    /// Returns the subnet to which an interface with these addresses is confined, if they are those of one network.
-    pub(super) fn confinement_of(&self, cidrs: &[Ipv4Cidr]) -> Option<Ipv4Cidr> {
-        let network = self.containing(cidrs.first()?.address())?;
-        let is_member = |cidr: &Ipv4Cidr| Cidr::from(*cidr).network() == network.subnet.into();
-        cidrs.iter().all(is_member).then_some(network.subnet)
-    }
-
-    /// Confines a port that carries no traffic yet to a subnet.
-    pub(super) async fn confine(&self, port: String, subnet: Ipv4Cidr) -> Result<(), HostError> {
-        let confined = task::run_blocking(move || isolation::confine(&port, subnet)).await;
-        Ok(confined.map_err(linux::container::attach::AttachError::from)?)
-    }
-
     /// Puts the stored networks into effect, and returns the tasks that keep them current.
     pub(super) async fn start(&self, tasks: &Tasks) -> [Task; 2] {
         if !self.0.known.lock().is_empty()
@@ -297,7 +224,7 @@ impl NamedNetworks {
         let facts = self.facts().await?;
         let mut known = self.known_now(&facts);
         for network in Vec::from_iter(known.all_own().cloned()) {
-            if let Some(subnet) = facts.choose(&known, &network.name, false) {
+            if let Some(subnet) = self.choose(&facts, &known, &network.name, false).await {
                 known.set_own(Network { subnet, ..network }, None);
             }
         }
@@ -309,6 +236,7 @@ impl NamedNetworks {
         let mut changes = self.0.driver.peer_changes();
         loop {
             changes.mark_unchanged();
+            let mut endpoints = self.0.table.subscribe();
             let began = clock::now();
             let is_idle = self.0.known.lock().is_empty() && !self.has_any_peer_one().await;
             if !is_idle {
@@ -325,6 +253,7 @@ impl NamedNetworks {
                 changed = changes.changed() => if changed.is_err() {
                     return;
                 },
+                _ = endpoints.next(), if !is_idle => {}
                 () = tokio::time::sleep(REFRESH_PAUSE_MAX), if !is_idle => {}
             }
         }
@@ -381,25 +310,6 @@ impl NamedNetworks {
         self.0.allocator.ask(Free { ident, address }).await.ok()
     }
 
-    async fn facts(&self) -> Result<Facts, NetworkError> {
-        let driver = &self.0.driver;
-        let node = driver.snapshot().await.map_err(AddressError::from)?;
-        let ipam = driver
-            .counts()
-            .await
-            .map_err(AddressError::from)?
-            .ipam
-            .clone();
-        let Some(ipam) = ipam.filter(|_| node.names().is_some()) else {
-            return Err(NetworkError::Disabled);
-        };
-
-        let holdings = self.0.allocator.holdings().await?.unwrap_or_default();
-        let cidrs = holdings.iter().flat_map(|holding| &holding.cidrs);
-        let held = cidrs.map(Ipv4Cidr::address).collect();
-        Ok(Facts { node, ipam, held })
-    }
-
     /// Returns what is known with the peers' present networks.
     fn known_now(&self, facts: &Facts) -> Known {
         let mut known = self.0.known.lock().clone();
@@ -414,8 +324,11 @@ impl NamedNetworks {
         facts: &Facts,
         applied: &mut Option<Known>,
     ) -> Result<(), NetworkError> {
-        *self.0.summary.lock() = Summary::new(&known, &facts.node, facts.ipam.range);
-        if applied.as_ref() != Some(&known) {
+        let mut summary = Summary::new(&known, &facts.node, facts.ipam.range);
+        summary.conditions.extend(self.cut_off(&known));
+        *self.0.summary.lock() = summary;
+        let has_changed = applied.as_ref() != Some(&known);
+        if has_changed {
             known.log_changes_since(&self.0.known.lock());
             *self.0.known.lock() = known.clone();
             known.save(&self.0.store);
@@ -429,121 +342,13 @@ impl NamedNetworks {
             self.0.driver.ask(own).await.map_err(AddressError::from)?;
             *applied = Some(known.clone());
         }
-        self.isolate(&known).await
-    }
+        let isolated = self.isolate(&known, Some(&facts.ipam.shares)).await;
 
-    /// Brings the rules up to date, as is needed when the host has a new address on the bridge.
-    pub(super) async fn keep_isolated(&self) {
-        let _turn = self.0.applied.lock().await;
-        let known = self.0.known.lock().clone();
-        if !known.is_empty()
-            && let Err(error) = self.isolate(&known).await
-        {
-            tracing::warn!("{error}");
+        // Names lead to another part of a network only once the containers have a route to it.
+        if let Some(dns) = self.0.dns.as_ref().filter(|_| has_changed) {
+            let parts = known.all_own().map(|own| (own.subnet, known.parts_of(own)));
+            dns.set_parts(parts.filter(|(_, parts)| !parts.is_empty()).collect());
         }
-    }
-
-    /// Loads the rules that isolate networks, unless they are in place.
-    async fn isolate(&self, known: &Known) -> Result<(), NetworkError> {
-        let own = BTreeSet::from_iter(known.all_own().map(|network| network.subnet));
-        let all = BTreeSet::from_iter(known.all().map(|network| network.subnet));
-        let prefix = self.0.host.families.configured.prefix();
-        let bridge = self.0.host.bridge().to_owned();
-        let loaded = self.0.host.call(move |host| {
-            // Only a host with an address on the bridge can route into a network.
-            let may_route = !own.is_empty() || !host.exposed().is_empty();
-            let routed = Vec::from_iter(all.into_iter().filter(|_| may_route));
-            Ok(isolation::apply(
-                &bridge,
-                &Vec::from_iter(own),
-                &routed,
-                prefix,
-            ))
-        });
-        let loaded = loaded.await.map_err(AddressError::from)?;
-        loaded.map_err(|error| NetworkError::NotIsolated(error.to_string()))
-    }
-}
-
-impl Facts {
-    fn range(&self) -> Ipv4Cidr {
-        self.ipam.range.cidr(self.ipam.range.base())
-    }
-
-    /// Returns the subnet that a network should have. Only if `needs_address` does it leave one whose owners are away.
-    fn choose(&self, known: &Known, name: &str, needs_address: bool) -> Option<Ipv4Cidr> {
-        let current = known.own(name);
-        if let Some(current) = current
-            && (current.is_fixed || self.held.iter().any(|address| current.contains(*address)))
-        {
-            return Some(current.subnet);
-        }
-
-        let current = current.map(|network| network.subnet);
-        let is_available = |cidr| {
-            let shares = &self.ipam.shares;
-            !needs_address && Some(cidr) == current
-                || shares.entries() == 0
-                || Subnet::new(cidr).is_ok_and(|subnet| shares.has_reachable_free(subnet))
-        };
-        let own = known.all_own().filter(|network| network.name != name);
-        let surroundings = Surroundings {
-            range: self.range(),
-            present: own.chain(known.of_present_peers()).collect(),
-            absent: known.of_absent_peers().collect(),
-            is_in_use: &|subnet| self.is_in_use(subnet),
-            is_needed_otherwise: &|subnet| self.is_needed_otherwise(subnet),
-            is_available: &is_available,
-        };
-        surroundings.choose(name, current).or(current)
-    }
-
-    fn is_in_use(&self, subnet: Ipv4Cidr) -> bool {
-        let names = self.node.names().into_iter();
-        let named = names.flat_map(|names| names.addresses().map(|(_, _, address)| address));
-        let mut addresses = self.held.iter().copied().chain(named);
-        addresses.any(|address| Cidr::from(subnet).contains(address.into()))
-    }
-
-    /// Returns whether a subnet is where other containers get their addresses, also those that have no name.
-    fn is_needed_otherwise(&self, subnet: Ipv4Cidr) -> bool {
-        let Ok(subnet) = Subnet::new(subnet) else {
-            return true;
-        };
-        let default = self.ipam.default_subnet;
-        subnet.contains(default.base())
-            || default != self.ipam.range && default.range().overlaps(subnet.range())
-            || self.ipam.shares.is_probably_in_use(subnet)
-    }
-
-    /// Returns a subnet that the user gave, if a network of this name may have it.
-    fn check_fixed(
-        &self,
-        known: &Known,
-        name: &str,
-        subnet: Ipv4Cidr,
-    ) -> Result<Ipv4Cidr, NetworkError> {
-        // A conflict that arises later is reported, and stops no container.
-        if known.own(name).is_some_and(|own| own.subnet == subnet) {
-            return Ok(subnet);
-        }
-        if !known::is_possible(subnet, &self.ipam) {
-            return Err(NetworkError::OutsideRange(
-                subnet,
-                self.ipam.range,
-                self.ipam.default_subnet,
-            ));
-        }
-        match known
-            .present()
-            .find(|other| other.name != name && other.overlaps(subnet))
-        {
-            Some(other) => Err(NetworkError::Overlap(
-                subnet,
-                other.subnet,
-                other.name.clone(),
-            )),
-            None => Ok(subnet),
-        }
+        isolated
     }
 }

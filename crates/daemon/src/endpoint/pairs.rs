@@ -50,6 +50,10 @@ impl Endpoints {
             None => new_id()?,
         };
 
+        if let Some(mac) = mac {
+            self.steps.macs.check(&id, mac).await?;
+        }
+
         let create = Operation::CreatePair {
             pair: pair.to_owned(),
             cidr,
@@ -57,6 +61,9 @@ impl Endpoints {
         };
         let created = self.workers.run(&id, create).await?;
         let interface = created.interface.ok_or(AttachError::LinkNotFound)?;
+        if let Some(mac) = mac {
+            self.steps.macs.add(&id, mac);
+        }
 
         let candidate = Candidate {
             id: id.clone(),
@@ -250,7 +257,8 @@ impl Steps {
         let create = move || veth.create(&bridge, mac, &tag);
         let (port, mac) = self.in_turn(create).await?;
 
-        if let Some(subnet) = self.networks.confinement_of(cidr.as_slice()) {
+        let confinement = self.networks.confinement_of(cidr.as_slice());
+        if let Some(subnet) = confinement {
             self.networks.confine(port.name.clone(), subnet).await?;
         }
 
@@ -258,6 +266,9 @@ impl Steps {
         self.gc.pair_created(id).await;
         self.table.catch_up().await;
         self.table.assign(id, cidr.as_slice(), Placement::Interface);
+        self.networks
+            .admit_unconfined(cidr.as_slice(), confinement.is_some())
+            .await;
 
         Ok(Interface {
             name,

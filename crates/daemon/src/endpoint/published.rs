@@ -8,6 +8,7 @@ use linux::netfilter::tables::PORTS;
 use linux::netlink::conntrack::delete_udp_entries_to;
 use policy::Protocol;
 use policy::containers::{PublishedPort, Publisher, check_published, render_published};
+use report::health::advice::Advice;
 use wire::Cidr;
 
 use super::addresses::AddressError;
@@ -19,14 +20,20 @@ pub(crate) const PODMAN: &str = "podman";
 pub(crate) const INVALID_PORT: &str =
     "a published port must be tcp, udp or sctp, and at most 65535";
 
-/// Moves the ports of a Podman container from its request to its record.
+/// Moves the ports of a Podman container from its request to its record. Those of any other container are an error.
 pub(super) fn record_ports(target: &Target, request: &mut Request) -> Result<(), AddressError> {
     let is_of_podman = target
         .container
         .as_ref()
         .is_some_and(|container| container.runtime == PODMAN);
     let Some(record) = request.record.as_mut().filter(|_| is_of_podman) else {
-        return Ok(());
+        if request.confinement.ports.is_empty() {
+            return Ok(());
+        }
+        return Err(AddressError::InvalidPolicy(format!(
+            "without policy, Weft publishes only the ports of Podman's containers: leave the ports out, or {}",
+            Advice::Set("policy", "true")
+        )));
     };
 
     record.ports = std::mem::take(&mut request.confinement.ports);

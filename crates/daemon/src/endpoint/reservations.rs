@@ -85,6 +85,7 @@ impl Endpoints {
 
     /// Reserves the fixed address of a pair that does not exist yet.
     pub async fn reserve_fixed(&self, cidr: Ipv4Cidr) -> Result<(), PairError> {
+        self.networks().check_fixed_address(cidr)?;
         self.ask(claim(&new_id()?, cidr, true)).await?;
         self.steps.remember(Remember::Fixed(cidr.address())).await;
         Ok(())

@@ -19,6 +19,7 @@ use super::admission::Gate;
 use super::expiry;
 use super::gc::GarbageCollector;
 use super::gc_handle::GcHandle;
+use super::macs::GivenMacs;
 use super::networks::NamedNetworks;
 use super::operation::Operation;
 use super::published;
@@ -149,8 +150,9 @@ impl Endpoints {
                 .await,
         );
 
-        running.extend(self.steps.networks.start(tasks).await);
         let living = self.rebuild_table(&adopted).await;
+        running.extend(self.steps.networks.start(tasks).await);
+        running.push(tasks.spawn("MAC addresses", self.macs().keep_published()));
         self.steps.publish_ipv6_addresses().await;
         self.restore_names((&living, &adopted), store, keeps_extern_names)
             .await;
@@ -179,6 +181,11 @@ impl Endpoints {
     /// Returns the networks that span hosts by their names.
     pub const fn networks(&self) -> &NamedNetworks {
         &self.steps.networks
+    }
+
+    /// Returns the MAC addresses that users have given to containers.
+    pub(crate) fn macs(&self) -> Arc<GivenMacs> {
+        Arc::clone(&self.steps.macs)
     }
 
     /// Returns the address families that are configured, and those that are available.
@@ -269,12 +276,26 @@ impl Endpoints {
             published::record_ports(target, &mut request)?;
         }
 
+        // A virtual machine that migrates has one MAC address in two pods.
+        let is_pod = request
+            .record
+            .as_ref()
+            .is_some_and(|record| record.pod.is_some());
+        let mac = request.mac.filter(|_| !is_pod);
+
         let mut retries = 0..RETRIES_MAX;
         loop {
             let sandbox = self.enter(target).await?;
             let id = sandbox.tag.id();
+            if let Some(mac) = mac {
+                self.steps.macs.check(&id, mac).await?;
+            }
             let attach = Operation::Attach(Arc::clone(&sandbox), request.clone());
             let result = self.workers.run(&id, attach).await;
+            if let (Some(mac), Ok(_)) = (mac, &result) {
+                self.steps.macs.add(&id, mac);
+            }
+
             let may_succeed_now = match &result {
                 Err(AddressError::Host(error)) => error.is_taken(),
                 Err(AddressError::Refused(Refusal::OwnedHere { holder, .. })) => {

@@ -21,6 +21,7 @@ use wire::{Cidr, Ipv6Prefix, embedded_ipv4};
 use super::addresses::{AddressError, Allocator};
 use super::admission::Gate;
 use super::gc_handle::GcHandle;
+use super::macs::GivenMacs;
 use super::names::Names;
 use super::networks::NamedNetworks;
 use super::operation::Operation;
@@ -77,6 +78,7 @@ pub(super) struct Steps {
     pub(super) veths: Veths,
     pub(super) names: Names,
     pub(super) networks: NamedNetworks,
+    pub(super) macs: Arc<GivenMacs>,
     /// Held for reading from a plugin's join of a network until the endpoint has its record, and for writing to leave networks.
     pub(super) joining: Arc<tokio::sync::RwLock<()>>,
     pub(super) scopes: Arc<MemberScopes>,
@@ -106,7 +108,14 @@ impl Steps {
         let records = Records::new(Arc::clone(&store), table.clone());
         Self {
             allocator: Allocator::new(driver.clone()),
-            networks: NamedNetworks::new(driver.clone(), host.clone(), Arc::clone(&store)),
+            networks: NamedNetworks::new(
+                driver.clone(),
+                host.clone(),
+                Arc::clone(&store),
+                table.clone(),
+                dns.clone(),
+            ),
+            macs: GivenMacs::new(driver.clone(), Arc::clone(&store), table.clone()),
             veths: Veths {
                 bridge: host.bridge().to_owned(),
                 containers: host.containers().clone(),

@@ -1,9 +1,8 @@
 //! Gives a container that returns the address that it had (docs/internals/ipam.md).
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use host::{DOCKER, EndpointId};
+use host::EndpointId;
 use ipam::address::Subnet;
 use ipam::{DividedSubnet, Recall, Remember, Tenancy, Tenant};
 
@@ -22,18 +21,19 @@ impl Endpoints {
 
     /// Remembers the addresses of a running Docker container under its name: those of its pairs, and those of the
     /// interface that Weft has attached if `includes_attached`.
-    pub async fn remember_container(&self, id: &str, name: &str, includes_attached: bool) {
+    pub async fn remember_container(&self, id: &str, mut tenant: Tenant, includes_attached: bool) {
         let table = &self.steps.table;
-        let mut addresses = BTreeSet::from_iter(table.pair_addresses(id));
-        if includes_attached {
-            addresses.extend(table.configured(&EndpointId::Container(id.to_owned())));
+        for address in table.pair_addresses(id) {
+            let request = Remember::Tenant(address, tenant.clone());
+            self.steps.remember(request).await;
         }
 
-        let tenant = Tenant::new(DOCKER, name, Some(id));
-        for address in addresses {
-            self.steps
-                .remember(Remember::Tenant(address, tenant.clone()))
-                .await;
+        // The attachment has recorded a fingerprint of its own.
+        tenant.fingerprint = None;
+        let attached = table.configured(&EndpointId::Container(id.to_owned()));
+        for address in attached.into_iter().filter(|_| includes_attached) {
+            let request = Remember::Tenant(address, tenant.clone());
+            self.steps.remember(request).await;
         }
     }
 

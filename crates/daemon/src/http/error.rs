@@ -102,7 +102,7 @@ impl From<AddressError> for Refusal {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
                     .hint(&Kind::AddressPending.remedy())
             }
-            AddressError::InvalidPolicy(_) => Self::bad(text),
+            AddressError::InvalidPolicy(_) | AddressError::Conflict(_) => Self::bad(text),
             AddressError::NotAdmitted(_) => Self::unavailable(text),
             AddressError::Cancelled | AddressError::Stopped(_) => {
                 Self::new(StatusCode::SERVICE_UNAVAILABLE, text)

@@ -106,7 +106,7 @@ fn refusal(error: &AddressError, action: &str) -> Response {
         AddressError::Refused(refusal) if !refusal.is_retryable() => {
             failure(400, &format!("{action}{error}"))
         }
-        AddressError::OtherPrefix { .. } => failure(400, error),
+        AddressError::OtherPrefix { .. } | AddressError::Conflict(_) => failure(400, error),
         AddressError::Cancelled => cancelled(),
         AddressError::NotEnabled => text(StatusCode::NOT_FOUND, "404 page not found\n".to_owned()),
         AddressError::Refused(_)

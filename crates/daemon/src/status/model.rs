@@ -30,7 +30,7 @@ use super::records::HealthRecords;
 use super::underlay::Underlay;
 use crate::base::config::Config;
 use crate::cluster::driver::Handle;
-use crate::endpoint::NamedNetworks;
+use crate::endpoint::{GivenMacs, NamedNetworks};
 use crate::host::HostHandle;
 
 /// The state of the daemon at one moment.
@@ -245,6 +245,7 @@ pub(crate) struct Sources {
     pub(crate) dns: Option<Dns>,
     pub(crate) runtimes: Vec<Arc<dyn StatusSource>>,
     pub(crate) networks: NamedNetworks,
+    pub(crate) macs: Arc<GivenMacs>,
     /// What is suspicious about the passphrases or their files.
     pub(crate) passphrase_remarks: tokio::sync::watch::Receiver<Vec<String>>,
     pub(crate) has_started: AtomicBool,
@@ -394,6 +395,7 @@ impl Sources {
                 .flat_map(|runtime| runtime.conditions()),
         );
         found.extend(self.networks.summary().conditions);
+        found.extend(self.macs.conditions());
         let remarks = self.passphrase_remarks.borrow().clone();
         found.extend(
             remarks

@@ -101,8 +101,6 @@ impl Plugin {
                 .await
                 .map_err(CallError::refused)?;
         } else if let Some(other) = networks.overlapping(subnet)
-            // Host by host, a network of this driver can become a named one with the same subnet.
-&& (!other.is_fixed || networks.containing(subnet.address()).is_some())
             && other.subnet.prefix_len() <= subnet.prefix_len()
         {
             return Err(CallError::Refused(format!(

@@ -167,12 +167,7 @@ impl DefaultNetwork {
     async fn reconnect(&self, container: &str, network: &str) -> Result<(), DockerError> {
         let docker = &self.setup.docker;
         let described: Value = serde_json::from_slice(&docker.describe(container).await?)?;
-        let old = &described["NetworkSettings"]["Networks"][NAME];
-        let settings = USER_SETTINGS
-            .into_iter()
-            .filter_map(|key| Some((key.to_owned(), old.get(key)?.clone())));
-        let request =
-            json!({ "Container": container, "EndpointConfig": settings.collect::<Map<_, _>>() });
+        let request = connect_request(container, &described["NetworkSettings"]["Networks"][NAME]);
         docker
             .connect_container(network, request.to_string().into_bytes())
             .await
@@ -232,6 +227,14 @@ impl DefaultNetwork {
         }
         Ok(guests)
     }
+}
+
+/// Returns the request that connects a container with the settings that its user chose for the `former` endpoint.
+pub(super) fn connect_request(container: &str, former: &Value) -> Value {
+    let settings = USER_SETTINGS
+        .into_iter()
+        .filter_map(|key| Some((key.to_owned(), former.get(key)?.clone())));
+    json!({ "Container": container, "EndpointConfig": settings.collect::<Map<_, _>>() })
 }
 
 /// Returns the network id that a container has stored for the network `weave`.

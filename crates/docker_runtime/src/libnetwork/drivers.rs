@@ -9,13 +9,12 @@ use daemon::runtime::{Confinement, Endpoints, WayOut};
 use linux::container::libnetwork_veth::{INSIDE_PREFIX, LibnetworkVeth};
 use parking_lot::{Mutex, MutexGuard};
 use platform::store::Store;
-use platform::task::Tasks;
 use policy::containers::select_network_keys;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use tokio::sync::Notify;
-use wire::Ipv4Cidr;
 use wire::ethernet::MacAddr;
+use wire::{Cidr, Ipv4Cidr};
 
 use super::Kind;
 use super::default_network::DefaultNetwork;
@@ -57,7 +56,6 @@ pub(crate) struct Plugin {
     pub(super) guard: Arc<crate::guard::Guard>,
     /// Whether the reconciler has a subscription to the Engine's events.
     pub(super) is_engine_serving: AtomicBool,
-    pub(super) tasks: Tasks,
 }
 
 /// The name of the record that stores `networks`.
@@ -340,8 +338,8 @@ impl Plugin {
     /// Admits a starting container, and tells the Engine which interface, gateways and routes to give it.
     async fn join(&self, request: EndpointRequest) -> Answer {
         let endpoint = LibnetworkVeth::new(&request.endpoint).map_err(CallError::refused)?;
-        let route = json!([{ "Destination": "224.0.0.0/4", "RouteType": 1, "NextHop": "" }]);
-        let is_multicast = self.is_multicast(&request.network).await?;
+        let network = request.network.clone();
+        let is_multicast = self.is_multicast(&network).await?;
         if is_multicast {
             self.endpoints.note_multicast_route(&request.endpoint).await;
         }
@@ -354,6 +352,16 @@ impl Plugin {
         );
         entered.and(checked).map_err(CallError::Refused)?;
 
+        let named = self.named_network(&network);
+        let parts = named.map_or_default(|named| self.endpoints.networks().parts_of(named.subnet));
+        let on_link = parts
+            .into_iter()
+            .map(Cidr::from)
+            .chain(is_multicast.then_some(Cidr::MULTICAST_V4));
+        let routes = Vec::from_iter(on_link.map(
+            |subnet| json!({ "Destination": subnet.to_string(), "RouteType": 1, "NextHop": "" }),
+        ));
+
         // With a gateway, Docker Engine gives the container no second interface.
         Ok(json!({
             "Err": "",
@@ -362,7 +370,7 @@ impl Plugin {
             },
             "Gateway": routing.gateway.map_or_default(|address| address.to_string()),
             "GatewayIPv6": routing.ipv6_gateway.map_or_default(|address| address.to_string()),
-            "StaticRoutes": is_multicast.then_some(route),
+            "StaticRoutes": (!routes.is_empty()).then_some(routes),
             "DisableGatewayService": false
         }))
     }

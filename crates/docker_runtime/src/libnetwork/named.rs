@@ -173,6 +173,7 @@ impl Plugin {
                 conditions.push(Condition::new(Kind::NetworkConflict, evidence).about(&name));
             }
         }
+        conditions.extend(self.stranded_conditions());
         *self.setup.network_conditions.lock() = conditions;
 
         for network in &mut networks {

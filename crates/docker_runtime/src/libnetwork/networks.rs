@@ -68,6 +68,7 @@ impl Plugin {
         let mut starting = Some(starting);
         let mut suspects = BTreeSet::new();
         let mut next_sweep = clock::now();
+        let mut has_found_stranded = false;
         loop {
             if let Err(error) = self.pass().await {
                 tracing::debug!(%error, "cannot reconcile Docker's networks");
@@ -83,7 +84,12 @@ impl Plugin {
                 }
             }
 
+            if !has_found_stranded {
+                has_found_stranded = self.disconnect_stranded().await.is_ok();
+            }
             starting.take();
+            self.connect_stranded().await;
+
             let requested = self.pass_wanted.notified();
             match self.default_network.pause() {
                 Some(pause) => drop(tokio::time::timeout(pause, requested).await),

@@ -22,6 +22,7 @@ use tokio::time::timeout;
 use super::drivers::Plugin;
 use super::messages::{AddressRequest, Pool};
 use crate::client::{DockerError, ListEntry};
+use crate::tenant::tenant;
 
 /// The name of the record with the container of each subnet that has only one.
 const SOLE_MEMBERS: &str = "docker_sole_members";
@@ -70,7 +71,7 @@ impl Plugin {
             .await
     }
 
-    /// With network policy, the address returns only to the same container, so its id is needed. A running container is
+    /// With network policy, the address returns only to the same container or an equal one, so the Engine is asked. A running container is
     /// being connected to the network, perhaps with other names or rules than before.
     async fn named_requester(&self, name: &str) -> Option<Tenant> {
         let unidentified = Tenant::new(DOCKER, name, None);
@@ -169,5 +170,6 @@ impl Plugin {
 }
 
 fn tenant_of(container: &ListEntry) -> Option<Tenant> {
-    Some(Tenant::new(DOCKER, container.name()?, Some(&container.id)))
+    let name = container.name()?;
+    Some(tenant(name, &container.id, container.labels.as_ref()))
 }

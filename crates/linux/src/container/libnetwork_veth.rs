@@ -133,6 +133,11 @@ impl LibnetworkVeth {
         Ok(())
     }
 
+    /// Returns whether the pair exists.
+    pub fn exists(&self) -> Result<bool, AttachError> {
+        Ok(Netlink::open()?.link(&self.port)?.is_some())
+    }
+
     /// Returns the host end's ifalias tag, which names its owner, if the pair exists and has one.
     pub fn tag(&self) -> Result<Option<IfaliasTag>, AttachError> {
         let port = Netlink::open()?.link(&self.port)?;

@@ -9,11 +9,12 @@ use super::socket::HEADER_LEN;
 /// The length of the netlink header and `struct ifinfomsg`.
 const ATTRIBUTES_AT: usize = HEADER_LEN + 16;
 /// The attributes of a link that are numbers or bytes.
-const PLAIN: [u16; 8] = [
+const PLAIN: [u16; 9] = [
     libc::IFLA_ADDRESS,
     libc::IFLA_MTU,
     libc::IFLA_MAX_MTU,
     libc::IFLA_MASTER,
+    libc::IFLA_GROUP,
     libc::IFLA_LINK,
     libc::IFLA_LINK_NETNSID,
     libc::IFLA_GSO_MAX_SIZE,

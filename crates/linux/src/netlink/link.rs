@@ -447,6 +447,7 @@ pub(super) fn link_of(message: RouteNetlinkMessage) -> Option<Link> {
         max_mtu_bytes: 0,
         up: message.header.flags.contains(LinkFlags::Up),
         master: None,
+        group: 0,
         hairpin: None,
         forwarding: None,
         peer_index: None,
@@ -472,6 +473,7 @@ pub(super) fn link_of(message: RouteNetlinkMessage) -> Option<Link> {
                 link.master = Some(index).filter(|&index| index != 0)
             }
             LinkAttribute::Link(index) => link.peer_index = Some(index).filter(|&index| index != 0),
+            LinkAttribute::Group(group) => link.group = group,
             LinkAttribute::LinkNetNsId(id) => link.peer_netns_id = Some(id),
             LinkAttribute::GsoMaxSize(bytes) => link.gso_max_bytes = Some(bytes),
             LinkAttribute::LinkInfo(parts) => {

@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use netlink_packet_core::{NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::route::{
-    RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteScope, RouteType,
+    RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use wire::Cidr;
@@ -102,6 +102,15 @@ impl Netlink {
             Err(LinkError::Exists(_)) => Ok(()),
             added => added,
         }
+    }
+
+    /// Deletes one route that leads to a destination on a link, whatever its metric.
+    pub(crate) fn delete_route(&mut self, link: &Link, destination: Cidr) -> Result<(), LinkError> {
+        let mut message = message_for(link, destination, None);
+        message.header.protocol = RouteProtocol::Unspec;
+        message.header.scope = RouteScope::Nowhere;
+        let name = format!("route {destination} on {}", link.name);
+        self.act(RouteNetlinkMessage::DelRoute(message), 0, "delete", &name)
     }
 
     /// Lists the unicast routes of all tables, for one address family.

@@ -173,7 +173,6 @@ pub fn serve(
     name: &'static str,
     listener: Listener,
     router: Router,
-    _group: Option<AdminGroup>,
     commands: Option<Arc<Commands>>,
 ) -> Task {
     let router = router.layer(middleware::from_fn(check_head));
@@ -439,14 +438,7 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("bind");
         let address = listener.local_addr().expect("bound");
         let router = Router::new().route("/", get(broken));
-        let _server = serve(
-            &tasks,
-            "HTTP status",
-            Listener::Tcp(listener),
-            router,
-            None,
-            None,
-        );
+        let _server = serve(&tasks, "HTTP status", Listener::Tcp(listener), router, None);
         let mut client = TcpStream::connect(address).await.expect("connect");
         let request = format!("GET / HTTP/1.1\r\nHost: {address}\r\n\r\n");
         client.write_all(request.as_bytes()).await.expect("write");

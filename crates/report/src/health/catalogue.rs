@@ -76,6 +76,9 @@ catalogue! {
     /// An address that the allocator did not assign is in use on this host and on another.
     AddressDuplicate, "address-duplicate", Warning,
         "detach or hide the address on one of the hosts, or remove it from the interface if it was added by hand";
+    /// Two containers have the MAC address that their users gave them.
+    MacDuplicate, "mac-duplicate", Warning,
+        "stop one of the containers, or create it again with another MAC address";
     /// A peer reports a ring that does not match ours.
     RangesDiffer, "ranges-differ", Critical,
         "reset the hosts of one group, and add them to the other group, with its ipalloc-range";

@@ -1,5 +1,6 @@
 //! Addresses of containers and hosts, and the ring that divides them among hosts.
 
+pub(crate) mod backup;
 pub(crate) mod commands;
 pub(crate) mod faults;
 pub(crate) mod fixed;

@@ -6,6 +6,7 @@
 mod lasting_addresses;
 mod named_networks;
 mod network_names;
+mod networks_apart;
 
 use std::rc::Rc;
 

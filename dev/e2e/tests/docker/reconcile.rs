@@ -269,7 +269,7 @@ fn a_stopped_container_starts_after_a_relaunch_and_after_a_prune() {
     shell.run("docker rm -f job; docker network rm weave");
     shell.wait("docker run --rm --net weave box echo ran", "ran");
     shell.run("docker create --net weave box; weft stop; launch --ipalloc-range 10.2.0.0/16");
-    lab::health_conditions::wait_trouble(&shell.host, "docker-network-unusable");
+    wait_trouble(&shell.host, "docker-network-unusable");
 }
 
 /// The kernel keeps a namespace for a while after its last process. An open handle makes that last for the whole test.

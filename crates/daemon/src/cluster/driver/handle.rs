@@ -80,6 +80,8 @@ pub(super) struct Shared {
     pub(super) queries: Queries,
     /// Signalled when routes or DNS names change.
     pub(super) peer_changes: watch::Sender<()>,
+    /// Signalled when the allocator stores a change.
+    pub(super) allocator_writes: watch::Sender<()>,
 }
 
 /// The driver has exited because the daemon is stopping. A reason is present if the daemon stopped by itself.
@@ -254,6 +256,11 @@ impl Handle {
     /// Returns a receiver that is notified when routes or DNS names change.
     pub(crate) fn peer_changes(&self) -> watch::Receiver<()> {
         self.shared.peer_changes.subscribe()
+    }
+
+    /// Returns a receiver that is notified when the allocator stores a change.
+    pub(crate) fn allocator_writes(&self) -> watch::Receiver<()> {
+        self.shared.allocator_writes.subscribe()
     }
 
     /// Returns the receiver of other peers' queries. Only the first caller gets it.

@@ -1,18 +1,24 @@
 //! The networks that this host knows of. They are stored, so that their subnets are left alone while their hosts are away.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use ipam::address::Subnet;
 use ipam::snapshot::IpamCounts;
-use names::networks::Network;
+use names::networks::{NETWORKS_MAX, Network};
 use node::NodeSnapshot;
 use platform::store::Store;
 use serde::{Deserialize, Serialize};
+use wire::quote::printable;
 use wire::{Ipv4Cidr, PeerName};
+
+use super::error::NetworkError;
 
 /// The name of the record.
 const RECORD: &str = "named_networks";
+/// The name of the record with the networks that this host has left.
+const FORMER_RECORD: &str = "former_networks";
 /// How long a reachable peer must lack a network before that is forgotten. Its names arrive some time after it does.
 const FORGET_AFTER: Duration = Duration::from_secs(20);
 /// The most networks of peers that are known, counting each variant once.
@@ -24,6 +30,8 @@ pub(super) struct Known {
     /// This host's networks by name, with the runtimes that have them.
     own: BTreeMap<String, (Network, BTreeSet<String>)>,
     others: BTreeMap<Network, Holders>,
+    /// The networks that this host has left, oldest first.
+    former: Vec<Network>,
 }
 
 /// The peers that have a network.
@@ -36,7 +44,7 @@ struct Holders {
 }
 
 /// A network in the record.
-#[derive(Serialize, Deserialize, PartialEq)]
+#[derive(Serialize, Deserialize)]
 struct Stored {
     name: String,
     subnet: String,
@@ -56,24 +64,33 @@ pub(super) fn is_possible(subnet: Ipv4Cidr, ipam: &IpamCounts) -> bool {
     })
 }
 
+impl Stored {
+    fn network(&self) -> Option<Network> {
+        Some(Network {
+            name: self.name.clone(),
+            subnet: self.subnet.parse().ok()?,
+            is_fixed: self.is_fixed,
+            settings: self.settings,
+        })
+    }
+}
+
 impl Known {
     pub(super) fn load(store: &Store) -> Self {
-        let stored = store.get::<Vec<Stored>>(RECORD).unwrap_or_else(|error| {
-            tracing::warn!(%error, "cannot load the saved networks");
-            None
-        });
+        let read = |record| {
+            let stored = store.get::<Vec<Stored>>(record).unwrap_or_else(|error| {
+                tracing::warn!(%error, "cannot load the saved networks");
+                None
+            });
+            let stored = stored.into_iter().flatten();
+            stored.filter_map(|stored| Some((stored.network()?, stored)))
+        };
 
-        let mut known = Self::default();
-        for stored in stored.into_iter().flatten() {
-            let Ok(subnet) = stored.subnet.parse() else {
-                continue;
-            };
-            let network = Network {
-                name: stored.name,
-                subnet,
-                is_fixed: stored.is_fixed,
-                settings: stored.settings,
-            };
+        let mut known = Self {
+            former: read(FORMER_RECORD).map(|(network, _)| network).collect(),
+            ..Self::default()
+        };
+        for (network, stored) in read(RECORD) {
             for peer in stored.peers.iter().filter_map(|peer| peer.parse().ok()) {
                 let holders = known.others.entry(network.clone()).or_default();
                 holders.absent.insert(peer, None);
@@ -105,15 +122,14 @@ impl Known {
             )
         });
 
-        let record = Vec::from_iter(own.chain(others));
-        if store
-            .get::<Vec<Stored>>(RECORD)
-            .ok()
-            .flatten()
-            .unwrap_or_default()
-            != record
-        {
-            store.put_eventually(RECORD, &record);
+        let former = self.former.iter();
+        let former = former.map(|network| stored(network, BTreeSet::new(), BTreeSet::new()));
+
+        let mut batch = store.batch();
+        batch.put(RECORD, &Vec::from_iter(own.chain(others)));
+        batch.put(FORMER_RECORD, &Vec::from_iter(former));
+        if !store.has(&batch) {
+            store.commit_eventually(&batch);
         }
     }
 
@@ -123,6 +139,11 @@ impl Known {
 
     pub(super) fn own(&self, name: &str) -> Option<&Network> {
         self.own.get(name).map(|(network, _)| network)
+    }
+
+    /// Returns the networks that this host has left.
+    pub(super) fn former(&self) -> impl Iterator<Item = &Network> {
+        self.former.iter()
     }
 
     pub(super) fn all_own(&self) -> impl Iterator<Item = &Network> {
@@ -143,6 +164,38 @@ impl Known {
         all.filter(|(_, peers)| !peers.is_empty())
     }
 
+    /// Returns each variant of a network that peers have, with those peers, reachable or not.
+    pub(super) fn with_all_peers(&self) -> impl Iterator<Item = (&Network, &PeerName)> {
+        self.others.iter().flat_map(|(network, holders)| {
+            let peers = holders.present.iter().chain(holders.absent.keys());
+            peers.map(move |peer| (network, peer))
+        })
+    }
+
+    /// Returns the other subnets of a network, which hosts chose while they were apart. Two subnets that users gave are not
+    /// parts of one network, and neither are two that overlap.
+    pub(super) fn parts_of(&self, network: &Network) -> BTreeSet<Ipv4Cidr> {
+        let first = Network {
+            subnet: Ipv4Cidr::new(Ipv4Addr::UNSPECIFIED, 0).unwrap_or(network.subnet),
+            is_fixed: false,
+            settings: 0,
+            ..network.clone()
+        };
+        let of_peers = self.others.range(first..).map(|(other, _)| other);
+        let namesakes = of_peers.take_while(|other| other.name == network.name);
+        let namesakes = Vec::from_iter(namesakes.chain(self.own(&network.name)));
+
+        let is_fixed = |subnet: Ipv4Cidr| {
+            let mut namesakes = namesakes.iter();
+            namesakes.any(|other| other.subnet == subnet && other.is_fixed)
+        };
+        let subnets = namesakes.iter().map(|other| other.subnet);
+        subnets
+            .filter(|subnet| !network.overlaps(*subnet))
+            .filter(|subnet| !(is_fixed(*subnet) && is_fixed(network.subnet)))
+            .collect()
+    }
+
     pub(super) fn of_present_peers(&self) -> impl Iterator<Item = &Network> {
         self.with_peers().map(|(network, _)| network)
     }
@@ -160,12 +213,32 @@ impl Known {
         self.all_own().chain(self.of_present_peers())
     }
 
+    /// Returns the networks whose subnets no other may get: all but those that their peers seem to have removed.
+    pub(super) fn reserved(&self) -> impl Iterator<Item = &Network> {
+        let kept = self.others.iter().filter(|(_, holders)| {
+            !holders.present.is_empty() || holders.absent.values().any(Option::is_none)
+        });
+        self.all_own().chain(kept.map(|(network, _)| network))
+    }
+
+    /// Returns the error for a subnet that overlaps a network.
+    pub(super) fn overlap(&self, subnet: Ipv4Cidr, other: &Network) -> NetworkError {
+        let is_present = self.present().any(|network| network.subnet == other.subnet);
+        let mut peers = self.with_all_peers().filter(|_| !is_present);
+        let mut name = printable(&other.name);
+        if let Some((_, peer)) = peers.find(|(network, _)| *network == other) {
+            name += &format!(" on the unreachable peer {peer}");
+        }
+        NetworkError::Overlap(subnet, other.subnet, name)
+    }
+
     pub(super) fn all(&self) -> impl Iterator<Item = &Network> {
         self.all_own().chain(self.others.keys())
     }
 
     /// Adds or changes one of this host's networks.
     pub(super) fn set_own(&mut self, network: Network, runtime: Option<&str>) {
+        self.former.retain(|former| former.name != network.name);
         let before = self.own.remove(&network.name);
         let mut runtimes = before.map_or_default(|(_, runtimes)| runtimes);
         runtimes.extend(runtime.map(str::to_owned));
@@ -175,10 +248,13 @@ impl Known {
     /// Removes a runtime from its networks of other names, and those that no runtime has. Returns whether that is a change.
     pub(super) fn retain_own(&mut self, runtime: &str, names: &BTreeSet<String>) -> bool {
         let mut has_changed = false;
-        self.own.retain(|name, (_, runtimes)| {
+        let left = self.own.extract_if(.., |name, (_, runtimes)| {
             has_changed |= !names.contains(name) && runtimes.remove(runtime);
-            !runtimes.is_empty()
+            runtimes.is_empty()
         });
+        self.former.extend(left.map(|(_, (network, _))| network));
+        self.former
+            .drain(..self.former.len().saturating_sub(NETWORKS_MAX));
         has_changed
     }
 

@@ -8,8 +8,8 @@ use names::networks::Network;
 use node::NodeSnapshot;
 use report::health::{Condition, Kind};
 use report::hosts::some_of;
-use wire::PeerName;
 use wire::quote::printable;
+use wire::{Ipv4Cidr, PeerName};
 
 use super::known::Known;
 
@@ -56,11 +56,11 @@ impl Summary {
 
         let mut conditions = Vec::new();
         for own in known.all_own() {
+            let parts = known.parts_of(own);
             let differences = known.with_peers();
-            conditions.extend(
-                differences
-                    .filter_map(|(other, peers)| compare(own, other, || in_words(&labels(peers)))),
-            );
+            conditions.extend(differences.filter_map(|(other, peers)| {
+                compare(own, &parts, other, || in_words(&labels(peers)))
+            }));
         }
         for (own, peers) in strangers(known, node) {
             let name = printable(&own.name);
@@ -83,8 +83,13 @@ fn in_words(hosts: &[String]) -> String {
     some_of(&Vec::from_iter(hosts.iter().map(String::as_str)))
 }
 
-/// Returns the condition if one of this host's networks disagrees with one that `hosts` have.
-fn compare(own: &Network, other: &Network, hosts: impl Fn() -> String) -> Option<Condition> {
+/// Returns the condition if one of this host's networks disagrees with one that `hosts` have. `parts` are its other subnets.
+fn compare(
+    own: &Network,
+    parts: &BTreeSet<Ipv4Cidr>,
+    other: &Network,
+    hosts: impl Fn() -> String,
+) -> Option<Condition> {
     let is_namesake = own.name == other.name;
     if !is_namesake && !own.overlaps(other.subnet) {
         return None;
@@ -96,7 +101,7 @@ fn compare(own: &Network, other: &Network, hosts: impl Fn() -> String) -> Option
         let other = printable(&other.name);
         let difference = format!("has {ours} here, which overlaps {theirs} of the network {other}");
         (Kind::NetworkConflict, difference)
-    } else if ours != theirs {
+    } else if ours != theirs && !parts.contains(&theirs) {
         (
             Kind::NetworkConflict,
             format!("has {ours} here, but {theirs}"),

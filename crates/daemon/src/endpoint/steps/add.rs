@@ -8,6 +8,7 @@ use std::time::Duration;
 use host::{EndpointId, Grant, Outcome, Placement, TableEvent};
 use ipam::{Order, Remember};
 use linux::container::attach::Placeholder;
+use linux::netlink::StaticRoute;
 use tokio::sync::Notify;
 use wire::{Cidr, Ipv4Cidr};
 
@@ -28,7 +29,6 @@ const PLACEHOLDER_DELAY: Duration = Duration::from_millis(300);
 /// The delay before a failed attempt to create the placeholder is repeated.
 const PLACEHOLDER_RETRY_DELAY: Duration = Duration::from_secs(2);
 const NO_IPV6: &str = "the container has no IPv6 address, because its sysctl disable_ipv6 is set or its MTU is below 1280";
-const NO_PORTS: &str = "without --policy, Weft publishes only the ports of Podman's containers";
 const NO_WAY_OUT: &str = "the container reaches only its subnet, because a rule does not undo --net none; to reach what its rules name, create it on a Weft network";
 
 impl Steps {
@@ -52,6 +52,12 @@ impl Steps {
                 () = ended => {}
             }
         };
+
+        if let Wanted::Exactly(cidr) = request.addresses[nth]
+            && let Err(error) = self.networks.check_fixed_address(cidr)
+        {
+            return Performed::failed(Outcome::Failed, error);
+        }
 
         // Only a first request stages its record now. A repeated request may fail, so it replaces
         // the existing record only once it has succeeded.
@@ -164,6 +170,9 @@ impl Steps {
         }
         if let Some(placement) = placement {
             self.table.assign(id, cidrs, placement);
+            let is_confined =
+                request.record.is_some() && self.networks.confinement_of(cidrs).is_some();
+            self.networks.admit_unconfined(cidrs, is_confined).await;
             self.publish_ipv6_addresses().await;
             self.publish_ports_of(id).await;
             if !self.records.members.borrow().is_empty() {
@@ -294,7 +303,7 @@ impl Steps {
         } else {
             Order::High
         };
-        let (routing, mut warnings) = match &record {
+        let (mut routing, mut warnings) = match &record {
             Some(record) => {
                 self.prepare_routing(record, allocated, addresses, gateway_order)
                     .await?
@@ -302,9 +311,6 @@ impl Steps {
             None => Default::default(),
         };
 
-        if !request.confinement.ports.is_empty() && self.gate.for_containers().is_none() {
-            warnings.push(NO_PORTS.to_owned());
-        }
         if way_out == WayOut::OfRuntime
             && options.names_the_outside()
             && !options.allows_other_networks()
@@ -318,6 +324,10 @@ impl Steps {
         {
             let port = self.announce(sandbox).await?.port;
             self.networks.confine(port, subnet).await?;
+            let parts = self.networks.parts_of(subnet).into_iter();
+            routing
+                .routes
+                .extend(parts.map(|part| StaticRoute::new(part.into(), None)));
         }
 
         if self.gate.is_used() {

@@ -32,7 +32,7 @@ use crate::base::config::Config;
 use crate::base::notify::notify;
 use crate::base::passphrase;
 use crate::base::restart::{
-    forget_launch, forget_user_stop, is_stopped_by_user, mark_launch, take_restart_mark,
+    forget_launch, forget_user_stop, is_stopped_by_weave, mark_launch, take_restart_mark,
 };
 use crate::cluster::driver::{Driver, Handle};
 use crate::cluster::former_neighbours;
@@ -52,6 +52,7 @@ use crate::lifecycle::handover::{
 use crate::lifecycle::host_resolver;
 use crate::policy::ContainerPolicy;
 use crate::runtime::{Daemon, Departure, Peers, Resolver, Runtime};
+use crate::state::stamp;
 use crate::status::collector::Collector;
 use crate::status::conditions::BlockedPeers;
 use crate::status::model::{DaemonInfo, Sources};
@@ -342,11 +343,11 @@ impl Core {
         );
 
         let keeps_extern_names =
-            handover::is_successor() || !is_stopped_by_user(&config.host.state_dir);
+            handover::is_successor() || !is_stopped_by_weave(&config.host.state_dir);
         let restored = endpoints
             .restore(gc, &store, keeps_extern_names, tasks)
             .await;
-        record_start(config, &store, tasks)?;
+        let may_change_network = record_start(config, &store, tasks)?;
 
         let (passphrase_remarks, follower) =
             follow_passphrases(config, &driver, &plane, &store, tasks);
@@ -360,10 +361,11 @@ impl Core {
             dns: dns.clone(),
             runtimes: runtimes.for_status(),
             networks: endpoints.networks().clone(),
+            macs: endpoints.macs(),
             passphrase_remarks,
             has_started: false.into(),
             blocked_peers: BlockedPeers::default(),
-            records: HealthRecords::open(Arc::clone(&store), profiles, !keeps_extern_names).into(),
+            records: HealthRecords::open(Arc::clone(&store), profiles, may_change_network).into(),
             underlay: parking_lot::Mutex::default(),
             ledger: parking_lot::Mutex::default(),
         });
@@ -402,7 +404,7 @@ async fn start_front_ends(
     runtimes: &mut Runtimes,
     tasks: &Tasks,
 ) -> anyhow::Result<Vec<Task>> {
-    let mut kept = listeners.serve(api, &runtimes.routes(), &config.http, tasks);
+    let mut kept = listeners.serve(api, &runtimes.routes(), tasks);
     let daemon = for_runtimes(api, config, tasks);
     kept.extend(runtimes.start(&daemon, api).await?);
 
@@ -410,6 +412,12 @@ async fn start_front_ends(
         dns.mark_started();
     }
     kept.push(host_resolver::start(api, config, tasks));
+
+    let state_dir = config.host.state_dir.clone();
+    let stamps = stamp::keep_current(api.driver.clone(), Arc::clone(&api.store), state_dir);
+    kept.push(tasks.spawn("stamp of the state", async {
+        stamps.await.unwrap_or_default()
+    }));
     Ok(kept)
 }
 
@@ -464,13 +472,14 @@ fn follow_passphrases(
     )
 }
 
-/// Records the start. Call it only after the DNS names are restored: it removes the marker of `weft
-/// stop`, so the next start would keep names that should be discarded.
-fn record_start(config: &Config, store: &Store, tasks: &Tasks) -> anyhow::Result<()> {
+/// Records the start. Call it only after the DNS names are restored: it removes the marker of `weave
+/// stop`, so the next start would keep names that should be discarded. Returns whether the host may be changing its network.
+fn record_start(config: &Config, store: &Store, tasks: &Tasks) -> anyhow::Result<bool> {
+    let may_change_network = !handover::is_successor() && peers::may_change_network(config, store)?;
     peers::remember_configured(&config.mesh, store)?;
     let state_dir = config.host.state_dir.clone();
     if forget_user_stop(&state_dir).is_err() {
-        // Keep retrying. If the marker of `weft stop` stayed, the next start would discard the
+        // Keep retrying. If the marker of `weave stop` stayed, the next start would discard the
         // changes made after the disk became writable again.
         tasks.detach("recording the start", async move {
             while forget_user_stop(&state_dir).is_err() {
@@ -478,7 +487,7 @@ fn record_start(config: &Config, store: &Store, tasks: &Tasks) -> anyhow::Result
             }
         });
     }
-    Ok(())
+    Ok(may_change_network)
 }
 
 /// What can end a daemon, besides a handover.

@@ -16,6 +16,7 @@ use crate::cluster::driver::SHORT_ID;
 use crate::cluster::links::Descriptors;
 use crate::cluster::{data_plane, passphrases};
 use crate::host::HostConfig;
+use crate::state::stamp;
 
 /// The bridge of the pods that have not moved to Weft yet (docs/migrating-from-flannel.md).
 const FLANNEL_BRIDGE: &str = "cni0";
@@ -70,7 +71,7 @@ pub(super) fn add_services(
     }
 
     node.mesh.stored_short_id = store.get(SHORT_ID)?;
-    let restore = |options| restore_ipam(options, node.mesh.name, &config.mesh.nickname, store);
+    let restore = |options| restore_ipam(options, node.mesh.name, config, store);
     node.ipam = config.ipam.as_ref().map(restore).transpose()?;
     node.names = config.dns.as_ref().map(|dns| NamesConfig {
         domain: dns.domain.clone(),
@@ -126,12 +127,13 @@ pub(super) fn host_config(config: &Config, name: PeerName) -> HostConfig {
 fn restore_ipam(
     options: &IpamOptions,
     name: PeerName,
-    nickname: &str,
+    config: &Config,
     store: &Store,
 ) -> anyhow::Result<Ipam> {
+    let is_restored = stamp::is_restored(store, &config.host.state_dir);
     let config = IpamConfig {
         name,
-        nickname: nickname.to_owned(),
+        nickname: config.mesh.nickname.clone(),
         uid: u64::from_le_bytes(random::bytes()?).max(1),
         universe: options.universe,
         default_subnet: options.default_subnet,
@@ -145,6 +147,12 @@ fn restore_ipam(
     }
     let mut ipam = Ipam::new(config, rows, random::bytes()?, clock::now())
         .map_err(|error| anyhow::anyhow!(Condition::new(Kind::AddressDataDamaged, error)))?;
+
+    if is_restored && ipam.handle_restored_state(clock::now()) {
+        tracing::warn!(
+            "the state was copied or restored from a backup, so this host assigns none of its addresses until the other hosts have confirmed them"
+        );
+    }
 
     // After a handover some rows may be in memory only.
     if store.unsaved().changes(ipam::rows::PREFIX)

@@ -188,17 +188,11 @@ impl HttpListeners {
     }
 
     /// Serves requests for as long as the returned tasks live.
-    pub(super) fn serve(
-        self,
-        api: &Arc<Api>,
-        runtime_routes: &Router,
-        _options: &HttpOptions,
-        tasks: &Tasks,
-    ) -> Vec<Task> {
+    pub(super) fn serve(self, api: &Arc<Api>, runtime_routes: &Router, tasks: &Tasks) -> Vec<Task> {
         let serving = self.all.into_iter().map(|(listener, scope)| {
             let router = scope.router(Arc::clone(api), runtime_routes);
             let router = router.layer(Extension(self.socket.clone()));
-            listen::serve(tasks, scope.server(), listener, router, None, None)
+            listen::serve(tasks, scope.server(), listener, router, None)
         });
         serving.collect()
     }

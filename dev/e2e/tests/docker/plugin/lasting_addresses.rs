@@ -184,6 +184,26 @@ fn with_policy_an_address_is_reused_only_for_the_same_rules_and_the_gateway_stay
     assert_eq!(recreate("weft.ingress=api:5432"), first);
     assert_ne!(recreate("weft.ingress=any:5432"), first);
 
+    // As after Compose's `down` and `up`, which remove the network too.
+    let deploy = |hash: &str| {
+        lab::namespace::run(&mut place.engine.direct(&["rm", "-f", "shop-db-1"]));
+        lab::namespace::run(&mut place.engine.direct(&["network", "rm", "shop"]));
+        place.try_create_named("shop", &[]).ok();
+        let label = format!("com.docker.compose.config-hash={}", hash.repeat(64));
+        let address = place.start("shop-db-1", "shop", &["--label", &label]);
+        wait_until("the container to be known", || {
+            host.weft(&["ps", "--json"]).ok().contains("shop-db-1")
+                && !host
+                    .weft(&["dns-lookup", "shop-db-1.shop.weave.local"])
+                    .out
+                    .is_empty()
+        });
+        address
+    };
+    let first = deploy("a");
+    assert_eq!(deploy("a"), first);
+    assert_ne!(deploy("b"), first);
+
     // The host's gateway and other allocations stay out of the part for fixed addresses.
     let subnet = [
         "--subnet",
