@@ -11,6 +11,8 @@ use crate::{Outcome, require};
 
 /// The environment variable that can name another binary in place of the release's.
 const VARIABLE: &str = "WEFT_PREVIOUS";
+/// The changelog's upgrade steps that the release's tests must take. It changes no code of the product.
+const UPGRADE_STEPS: &str = "crates/weft/testdata/released/upgrade-steps.patch";
 
 /// A release, and the commit that it was made from.
 pub struct Release {
@@ -117,7 +119,12 @@ impl Release {
         // downloaded for the workspace's.
         let unpack =
             "tar -xmf sources.tar; rm -f sources.tar rust-toolchain.toml; ln -sfn ../../.. target";
-        output(command("sh").args(["-ec", unpack]).current_dir(directory)).map(drop)
+        output(command("sh").args(["-ec", unpack]).current_dir(directory))?;
+
+        let steps = workspace_root().join(UPGRADE_STEPS);
+        let mut patch = command("patch");
+        patch.args(["--strip=1", "--input"]).arg(steps);
+        output(patch.current_dir(directory)).map(drop)
     }
 }
 
