@@ -7,6 +7,15 @@ use crate::docker::shell::Shell;
 /// Prints the allocated addresses.
 const HELD: &str = r"curl -s 127.0.0.1:6784/ip | grep -o '10\.[0-9.]*' | sort";
 
+/// Releases an address of the network `weave`, as an Engine does that got it before a reset.
+fn release(shell: &Shell, address: &str) {
+    let request =
+        format!(r#"{{"PoolID":"weave-10.32.0.0/12-10.32.0.0/12","Address":"{address}"}}"#);
+    shell.run(&format!(
+        "curl -sf --unix-socket /run/docker/plugins/$DRIVER.sock -d '{request}' http://plugin/IpamDriver.ReleaseAddress"
+    ));
+}
+
 #[test]
 #[ignore = "needs root and Docker"]
 fn a_release_from_before_a_reset_frees_nothing_that_is_in_use() {
@@ -18,8 +27,15 @@ fn a_release_from_before_a_reset_frees_nothing_that_is_in_use() {
             .run("weft reset 2>&1")
             .contains("Docker waits for the driver")
     );
-    shell.run("launch; px run -d box; docker run -d --net weave box; docker rm -f old1 old2");
-    assert_eq!(shell.run(HELD), "10.32.0.1 10.32.0.2");
+
+    // The containers are connected again.
+    shell.run("launch");
+    shell.wait("addresses old1 | wc -l; addresses old2 | wc -l", "1 1");
+    shell.run("px run -d box");
+    for address in ["10.32.0.1", "10.32.0.3"] {
+        release(&shell, address);
+    }
+    assert_eq!(shell.run(HELD), "10.32.0.1 10.32.0.2 10.32.0.3");
 }
 
 #[test]
@@ -96,8 +112,9 @@ fn a_late_release_does_not_free_an_address_of_another_pool() {
         "in use",
     );
     shell.run(
-        "weft reset; launch; docker network create --ipam-driver $DRIVER --subnet 10.42.0.0/24 own",
+        "docker rm -f old; weft reset; launch; docker network create --ipam-driver $DRIVER --subnet 10.42.0.0/24 own",
     );
-    shell.run("docker run -d --net own box; docker rm -f old");
+    shell.run("docker run -d --net own box");
+    release(&shell, "10.42.0.1");
     assert_eq!(shell.run(HELD), "10.42.0.1");
 }
