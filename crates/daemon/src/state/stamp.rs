@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
-use platform::store::Store;
+use platform::store::{Batch, Store};
 use platform::{random, task};
 use serde::{Deserialize, Serialize};
 
@@ -62,6 +62,12 @@ pub(crate) fn is_restored(store: &Store, directory: &Path) -> bool {
         // The state is older than the first stamp, if there is one.
         None => all_stamps(directory).next().is_some(),
     }
+}
+
+/// Removes the stamps of earlier states, which would make a newly imported one look restored.
+pub(super) fn remove(batch: &mut Batch, directory: &Path) -> io::Result<()> {
+    batch.remove(RECORD);
+    all_stamps(directory).try_for_each(std::fs::remove_file)
 }
 
 /// Replaces the stamp. After a crash at any point, the state names one that exists.

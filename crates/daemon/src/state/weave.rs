@@ -27,6 +27,7 @@ use crate::endpoint::unnamed;
 use crate::host::{EXPOSED, ExposedRecord, IMPORTED};
 use crate::state::peer_name::PEER_NAME;
 use crate::state::reset::has_state;
+use crate::state::stamp;
 
 /// The size limit of the database, far above any real size.
 pub const DATABASE_BYTES_MAX: usize = 256 << 20;
@@ -145,6 +146,7 @@ pub fn import(
     router_state.write(&mut batch);
     // A marker left by an earlier `weave stop` would make the daemon discard the imported names.
     forget_user_stop(state_dir)?;
+    stamp::remove(&mut batch, state_dir)?;
     Ok(store.commit(&batch)?)
 }
 
