@@ -44,6 +44,7 @@ use crate::sandboxes::Sandboxes;
 pub(crate) use default_network::DefaultNetwork;
 pub(crate) use drivers::Plugin;
 use drivers::{CallError, NETWORKS};
+pub(crate) use messages::select_endpoint_keys;
 
 /// The content type of the plugin protocol.
 const CONTENT_TYPE: &str = "application/vnd.docker.plugins.v1+json";

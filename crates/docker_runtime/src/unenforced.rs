@@ -8,14 +8,14 @@ use std::sync::Arc;
 use docker::container::{Container, HEALTH_LABEL};
 use jiff::Timestamp;
 use platform::clock;
-use policy::containers::resembles_rule_list;
+use policy::containers::{is_meant_as_key, resembles_rule_list};
 use report::health::{Condition, Kind};
 use wire::quote::printable;
 
 use crate::client::{Docker, DockerError};
 use crate::health_conditions::{ContainerCondition, Troubles};
 use crate::labels::find_image;
-use crate::libnetwork::Plugin;
+use crate::libnetwork::{Plugin, select_endpoint_keys};
 
 /// The conditions that this module reports.
 const KINDS: [Kind; 4] = [
@@ -39,9 +39,9 @@ struct Fault {
     kind: Kind,
     /// Continues a sentence about the container.
     what: String,
-    /// Whether only its image asks for it. That stops no container, because an image is built in containers that have
-    /// its labels.
-    is_inherited: bool,
+    /// Whether it is no reason to stop the container. That holds for what only its image asks for, because an image is built
+    /// in containers that have its labels.
+    is_only_reported: bool,
 }
 
 impl Fault {
@@ -49,9 +49,14 @@ impl Fault {
         Self {
             kind,
             what,
-            is_inherited: false,
+            is_only_reported: false,
         }
     }
+}
+
+/// Returns whether a name is certainly meant as a list of rules. A label such as `west.ingress` may be anybody's.
+fn is_rule_list(name: &str) -> bool {
+    is_meant_as_key(name) && resembles_rule_list(name)
 }
 
 impl LateCheck {
@@ -79,7 +84,7 @@ impl LateCheck {
             return Ok(false);
         };
 
-        let is_stopped = container.started >= self.since && !fault.is_inherited;
+        let is_stopped = container.started >= self.since && !fault.is_only_reported;
         let name = printable(&container.name);
         let outcome = if is_stopped {
             " was stopped, because it"
@@ -118,9 +123,36 @@ impl LateCheck {
             && self.has_names(container).await?
         {
             let what = format!("has the label {HEALTH_LABEL}, but no health check");
-            return Ok(Some(Fault::new(Kind::HealthCheckMissing, what)));
+            let image = find_image(&self.docker, &container.image).await?;
+            return Ok(Some(Fault {
+                is_only_reported: image.label(HEALTH_LABEL).is_some(),
+                ..Fault::new(Kind::HealthCheckMissing, what)
+            }));
         }
-        self.find_ignored_label(container).await
+        match self.find_ignored_label(container).await? {
+            Some(fault) => Ok(Some(fault)),
+            None => self.find_unknown_option(container).await,
+        }
+    }
+
+    /// Looks for a driver option for which the container's next start will be refused.
+    async fn find_unknown_option(
+        &self,
+        container: &Container,
+    ) -> Result<Option<Fault>, DockerError> {
+        for endpoint in &container.endpoints {
+            let options = endpoint.options.clone().unwrap_or_default();
+            if let Err(refusal) = select_endpoint_keys(options)
+                && self.is_own_network(&endpoint.network).await?
+            {
+                let what = format!("will not start again: {refusal}");
+                return Ok(Some(Fault {
+                    is_only_reported: true,
+                    ..Fault::new(Kind::PolicyLabelIgnored, what)
+                }));
+            }
+        }
+        Ok(None)
     }
 
     /// Looks for rules among the options of a container's endpoints and networks.
@@ -130,7 +162,7 @@ impl LateCheck {
     ) -> Result<Option<Fault>, DockerError> {
         for endpoint in &container.endpoints {
             let mut names = endpoint.options.iter().flat_map(|options| options.keys());
-            if let Some(key) = names.find(|name| resembles_rule_list(name))
+            if let Some(key) = names.find(|name| is_rule_list(name))
                 && !self.is_own_network(&endpoint.network).await?
             {
                 let what = format!(
@@ -188,7 +220,7 @@ impl LateCheck {
             return Ok(None);
         }
         let mut rules = Vec::from_iter(&container.labels);
-        rules.retain(|(name, value)| resembles_rule_list(name) && !value.is_empty());
+        rules.retain(|(name, value)| is_rule_list(name) && !value.is_empty());
         let Some((first, _)) = rules.first() else {
             return Ok(None);
         };
@@ -201,7 +233,7 @@ impl LateCheck {
         Ok(Some(Fault {
             kind: Kind::PolicyLabelIgnored,
             what: format!("has {key} as a label, but the proxy has not attached it"),
-            is_inherited: own.is_none(),
+            is_only_reported: own.is_none(),
         }))
     }
 

@@ -21,8 +21,8 @@ pub use compiler::{Compiled, Compiler, Member, Settings, isolation_chain};
 pub use internet::is_public;
 pub use keys::{
     AUDIT, EGRESS, INGRESS, KEYS, Keys, OTHER_NETWORKS, UNBOUND, as_written, has_rule_list,
-    is_network_key, resembles_key, resembles_label, resembles_rule_list, select_keys,
-    select_network_keys,
+    is_meant_as_key, is_network_key, resembles_key, resembles_label, resembles_rule_list,
+    select_keys, select_network_keys,
 };
 pub use learned::{Learned, LearnedSet, TooManyAddresses};
 pub use names::Names;

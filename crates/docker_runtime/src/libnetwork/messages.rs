@@ -61,13 +61,7 @@ pub(super) struct CreateEndpoint {
 impl CreateEndpoint {
     /// Returns the container's own options of network policy. Any other option of the user's is an error.
     pub(super) fn policy_keys(&self) -> Result<Keys, String> {
-        let keys = select_keys(self.options.iter().flatten().map(as_texts), false)?;
-        let names = self.options.iter().flat_map(Map::keys);
-        refuse_unknown(
-            names.filter(|name| !keys.contains_key(*name)),
-            "a container's driver options are its rules, such as weft.ingress",
-        )?;
-        Ok(keys)
+        select_endpoint_keys(self.options.iter().flatten().map(as_texts).collect())
     }
 
     /// Returns whether Docker's resolver forwards the container's queries to the host's servers, from outside the
@@ -80,6 +74,16 @@ impl CreateEndpoint {
         // missing list of servers therefore means something only if the ports are present.
         option(PORT_MAP).is_some() && servers.is_none_or(Vec::is_empty)
     }
+}
+
+/// Picks the options of network policy from those of an endpoint. Any other that is not Docker's own is an error.
+pub(crate) fn select_endpoint_keys(options: Keys) -> Result<Keys, String> {
+    let keys = select_keys(options.clone(), false)?;
+    refuse_unknown(
+        options.keys().filter(|name| !keys.contains_key(*name)),
+        "a container's driver options are its rules, such as weft.ingress",
+    )?;
+    Ok(keys)
 }
 
 /// Fails for the first of these options that is not Docker's own. `known` says which options there are.

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 
 use docker::container::Endpoint;
 use docker::network::{GATEWAY_NETWORK, Network};
-use policy::containers::{Keys, Options, resembles_key, resembles_label, select_network_keys};
+use policy::containers::{Keys, Options, is_meant_as_key, resembles_key, select_network_keys};
 use report::health::{Condition, Kind};
 use serde::{Deserialize, Serialize};
 use wire::quote::printable;
@@ -69,7 +69,7 @@ pub(super) fn forbids_other_drivers(options: &Options) -> bool {
 /// Names a label or an IPAM option of a network that is meant as an option of policy.
 fn find_misplaced(network: &Network) -> Option<String> {
     let find = |place: &str, all: Option<&Keys>| {
-        let name = all?.keys().find(|name| resembles_label(name))?;
+        let name = all?.keys().find(|name| is_meant_as_key(name))?;
         Some(format!("the {place} {}", printable(name)))
     };
     find("label", network.labels.as_ref())
@@ -84,7 +84,7 @@ fn find_ignored(network: &Network, is_own: bool) -> Option<Condition> {
     }
 
     let mut options = network.options.iter().flat_map(Keys::keys);
-    let place = match options.find(|name| !is_own && resembles_label(name)) {
+    let place = match options.find(|name| !is_own && is_meant_as_key(name)) {
         Some(name) => format!(
             "the option {}, but its driver is not Weft's",
             printable(name)

@@ -21,8 +21,6 @@ const PREFIX: &str = "weft.";
 const NETWORK_PREFIX: &str = "weft.network.";
 /// The prefixes that users write by mistake, after the name of the network or its driver.
 const MISTAKEN_PREFIXES: [&str; 4] = ["works.weave", "weavemesh", "weavenet", "weave"];
-/// A common prefix of other labels, which is within two letters of `PREFIX`.
-const UNRELATED_PREFIX: &str = "web.";
 /// How much of a user's text an error repeats.
 const SHOWN_CHARS_MAX: usize = 80;
 
@@ -100,6 +98,13 @@ pub fn resembles_rule_list(name: &str) -> bool {
     nearest_key(name).is_some_and(has_rule_list)
 }
 
+/// Returns whether a name is certainly meant as a key, because it resembles one and begins with Weft's or Weave Net's name.
+pub fn is_meant_as_key(name: &str) -> bool {
+    let folded = fold(name);
+    let mut prefixes = MISTAKEN_PREFIXES.into_iter().chain(["weft"]);
+    prefixes.any(|prefix| folded.starts_with(prefix)) && nearest_key(name).is_some()
+}
+
 fn with_prefix(name: &str) -> String {
     format!("{PREFIX}{}", fold(name))
 }
@@ -107,14 +112,18 @@ fn with_prefix(name: &str) -> String {
 /// Returns the key that differs from a name by at most two letters, apart from a mistaken prefix.
 fn nearest_key(name: &str) -> Option<&'static str> {
     let folded = fold(name);
-    if folded.starts_with(UNRELATED_PREFIX) {
-        return None;
-    }
-
     let rest = MISTAKEN_PREFIXES
         .iter()
         .find_map(|prefix| folded.strip_prefix(prefix));
     let corrected = rest.map_or_else(|| folded.clone(), |rest| format!("weft{rest}"));
+
+    // Other programs' prefixes, such as `web.` and `net.`, are two letters from Weft's.
+    if let Some((prefix, _)) = corrected.split_once('.')
+        && prefix.len() < PREFIX.len()
+        && strsim::damerau_levenshtein(prefix, "weft") > 1
+    {
+        return None;
+    }
 
     let distance = |key: &&str| strsim::damerau_levenshtein(&corrected, key);
     let nearest = KEYS.into_iter().min_by_key(distance);

@@ -115,7 +115,13 @@ fn a_name_that_resembles_a_key_is_not_ignored() {
     }
     assert!(select("ingress", "x", false).is_err());
     assert!(select("weft.allow", "web", true).is_err());
-    for name in ["ingress", "web.ingress", "works.weave.role"] {
+    for name in [
+        "ingress",
+        "web.ingress",
+        "net.audit",
+        "test.egress",
+        "works.weave.role",
+    ] {
         assert_eq!(select(name, "x", true), Ok(0), "{name}");
     }
     assert!(select("weft.network.audit", "true", false).is_err());
