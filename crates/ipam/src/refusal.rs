@@ -196,9 +196,10 @@ pub enum Dispute {
         /// Whose ring that is.
         reported_by: Peer,
     },
-    /// It was given to us, and its former owner may not know.
+    /// It was given to us or restored, and another peer may know better.
     #[error(
-        "range contested: {range} was transferred to this peer, but {former} has not confirmed it yet"
+        "range contested: {range} was transferred to this peer or restored from a backup, but {former} has not confirmed it yet; if that host is gone, run 'weft rmpeer {name}'",
+        name = former.name
     )]
     Unconfirmed {
         /// The range.

@@ -165,7 +165,7 @@ impl NamedNetworks {
             return Err(NetworkError::LongName);
         }
         let mut applied = self.0.applied.lock().await;
-        let facts = self.facts().await?;
+        let mut facts = self.facts().await?;
         let mut known = self.known_now(&facts);
         if known.own(wanted.name).is_none() && known.all_own().count() >= NETWORKS_MAX {
             return Err(NetworkError::TooMany);
@@ -174,7 +174,7 @@ impl NamedNetworks {
         let subnet = match wanted.subnet {
             Some(subnet) => facts.check_fixed(&known, wanted.name, subnet)?,
             None => self
-                .choose(&facts, &known, wanted.name, true)
+                .choose_unused(&mut facts, &known, wanted.name)
                 .await
                 .ok_or(NetworkError::NoSubnet(facts.range()))?,
         };

@@ -37,11 +37,14 @@ impl Plugin {
         own.retain(|network| self.setup.drivers().contains(&network.driver));
 
         for container in docker.all_containers().await? {
+            if container.is_stopped() {
+                continue;
+            }
             let settings = container.network_settings;
             let endpoints = settings.and_then(|settings| settings.networks);
             for (name, endpoint) in &endpoints.unwrap_or_default() {
                 let is_own = own.iter().any(|network| network.id == endpoint.network);
-                if is_own && container.state == "running" && is_gone(&endpoint.id).await {
+                if is_own && is_gone(&endpoint.id).await {
                     match self.disconnect(&container.id, name, &endpoint.id).await {
                         Ok(()) | Err(DockerError::NoSuchContainer(_)) => {}
                         Err(error @ DockerError::Unreachable { .. }) => return Err(error),
@@ -95,7 +98,10 @@ impl Plugin {
         let connect = async {
             docker.network(network).await?;
             let described: Value = serde_json::from_slice(&docker.describe(id).await?)?;
-            if described["NetworkSettings"]["Networks"][network].is_null() {
+            // After a failed attempt, a running container has the network but no endpoint.
+            let endpoint = &described["NetworkSettings"]["Networks"][network];
+            let is_running = described["State"]["Running"] == true;
+            if endpoint.is_null() || is_running && endpoint["EndpointID"] == "" {
                 let request = request.to_string().into_bytes();
                 docker.connect_container(network, request).await?;
                 tracing::info!(

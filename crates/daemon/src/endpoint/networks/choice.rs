@@ -20,7 +20,9 @@ use super::{FETCHER, NamedNetworks, NetworkError};
 use crate::endpoint::addresses::AddressError;
 
 /// How long a peer may take to say whether it uses a subnet. Weave Net and release 0.5.0 never do.
-const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
+/// How many subnets are tried for a new network, if peers turn out to use them.
+const CHOICES_MAX: usize = 8;
 
 /// The state of the node at one moment.
 pub(super) struct Facts {
@@ -28,6 +30,8 @@ pub(super) struct Facts {
     pub(super) ipam: IpamCounts,
     /// The addresses that are allocated on this host.
     held: Vec<Ipv4Addr>,
+    /// The addresses that peers have reported when they were asked.
+    held_elsewhere: Vec<Ipv4Addr>,
 }
 
 impl NamedNetworks {
@@ -88,28 +92,50 @@ impl NamedNetworks {
         }
 
         let shares = &facts.ipam.shares;
+        let mut owners = shares.pieces_of(whole).map(|(_, peer)| peer);
+        if let Some(peer) = owners.find(|peer| !was_own && !shares.reachable().contains(peer)) {
+            return Err(NetworkError::OwnerAway(subnet, peer));
+        }
+
+        match self.ask_owners(facts, whole).await {
+            Some(address) => Err(NetworkError::Occupied(subnet, address)),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns an address in a subnet that a reachable peer has allocated outside its networks.
+    async fn ask_owners(&self, facts: &Facts, whole: Subnet) -> Option<Ipv4Addr> {
+        let shares = &facts.ipam.shares;
         let mut owners = BTreeSet::from_iter(shares.pieces_of(whole).map(|(_, peer)| peer));
         owners.remove(&facts.node.name());
-        let mut absent = owners.difference(shares.reachable());
-        if let Some(peer) = absent.next().filter(|_| !was_own) {
-            return Err(NetworkError::OwnerAway(subnet, *peer));
-        }
 
         let ends = [whole.base(), whole.range().end - 1].map(Ipv4Addr::from_bits);
         let replies = owners.intersection(shares.reachable()).map(|peer| {
             let driver = &self.0.driver;
             driver.query_within::<Vec<Ipv4Addr>>(*peer, Query::Allocated(ends), QUERY_TIMEOUT)
         });
-        match join_all(replies)
-            .await
-            .into_iter()
-            .flatten()
-            .flatten()
-            .next()
-        {
-            Some(address) => Err(NetworkError::Occupied(subnet, address)),
-            None => Ok(()),
+        let replies = join_all(replies).await;
+        replies.into_iter().flatten().flatten().next()
+    }
+
+    /// Chooses the subnet of a network that needs an address. A new one must not hold a container that only its own host knows of.
+    pub(super) async fn choose_unused(
+        &self,
+        facts: &mut Facts,
+        known: &Known,
+        name: &str,
+    ) -> Option<Ipv4Cidr> {
+        for _ in 0..CHOICES_MAX {
+            let subnet = self.choose(facts, known, name, true).await?;
+            if known.all().any(|network| network.subnet == subnet) {
+                return Some(subnet);
+            }
+            match self.ask_owners(facts, Subnet::new(subnet).ok()?).await {
+                Some(address) => facts.held_elsewhere.push(address),
+                None => return Some(subnet),
+            }
         }
+        None
     }
 
     /// Returns one of the addresses that this host has allocated in a range to something other than a network.
@@ -169,7 +195,12 @@ impl NamedNetworks {
         let holdings = self.0.allocator.holdings().await?.unwrap_or_default();
         let cidrs = holdings.iter().flat_map(|holding| &holding.cidrs);
         let held = cidrs.map(Ipv4Cidr::address).collect();
-        Ok(Facts { node, ipam, held })
+        Ok(Facts {
+            node,
+            ipam,
+            held,
+            held_elsewhere: Vec::new(),
+        })
     }
 }
 
@@ -231,7 +262,12 @@ impl Facts {
     fn is_in_use(&self, subnet: Ipv4Cidr) -> bool {
         let names = self.node.names().into_iter();
         let named = names.flat_map(|names| names.addresses().map(|(_, _, address)| address));
-        let mut addresses = self.held.iter().copied().chain(named);
+        let mut addresses = self
+            .held
+            .iter()
+            .chain(&self.held_elsewhere)
+            .copied()
+            .chain(named);
         addresses.any(|address| Cidr::from(subnet).contains(address.into()))
     }
 

@@ -8,6 +8,7 @@ use lab::docker::IMAGE;
 use lab::health_conditions::{wait_over, wait_trouble};
 use lab::namespace::Namespace;
 use lab::polling::wait_until;
+use lab::testbed::Cable;
 use lab::traffic::{Listener, assert_heard_once, assert_no_pings, wait_ping};
 
 use super::Place;
@@ -53,6 +54,12 @@ fn the_parts_of_a_network_join_when_their_hosts_meet_and_nothing_else_does() {
     let shared = lab.attached(&hosts[1], "shared", &["10.44.7.7/12"]);
     let refused = one.try_create_named("vault", &["--subnet", "10.44.7.0/24"]);
     assert!(refused.err.contains("holds 10.44.7.7"), "{refused:?}");
+
+    let first_choice = lab.attached(&hosts[1], "first", &["10.40.252.9/12"]);
+    one.try_create_named("shop", &[]).ok();
+    one.wait_networks(|status| status.contains("Network: shop") && !status.contains("10.40.252."));
+    one.engine.docker(&["network", "rm", "shop"]);
+    first_choice.detach(&[]);
 
     both_have_had_one_subnet([&one, &two]);
 
@@ -100,7 +107,7 @@ fn the_parts_of_a_network_join_when_their_hosts_meet_and_nothing_else_does() {
 
     the_shared_network_is_apart(&lab, [&one, &two], &shared.namespace);
     a_network_that_is_created_again_keeps_its_subnet([&one, &two], [&db, &app]);
-    a_reset_leaves_no_name_that_leads_to_another_container(&one);
+    a_reset_leaves_no_name_that_leads_to_another_container(&one, &cables[1]);
 
     one.host.weft(&["stop"]).ok();
     two.host.wait_peers(1);
@@ -199,11 +206,16 @@ fn a_network_that_is_created_again_keeps_its_subnet(places: [&Place; 2], address
     places[1].engine.wait_ping("app", "db");
 }
 
-fn a_reset_leaves_no_name_that_leads_to_another_container(place: &Place) {
+fn a_reset_leaves_no_name_that_leads_to_another_container(place: &Place, cable: &Cable<'_>) {
     let alias = ["--network-alias", "store"];
     place.start("aliased", "shop", &[QUICK_STOP, alias].concat());
     place.host.weft(&["reset"]).ok();
-    place.launch(&[]);
+    // The first attempt to connect them fails, because the host waits for a second one.
+    cable.cut();
+    place.launch(&["--ipalloc-init", "observer"]);
+    wait_trouble(&place.host, "containers-cut-off");
+    cable.heal();
+    wait_over(&place.host, "containers-cut-off");
     place.wait_networks(|status| status.contains("Network: shop"));
 
     let newcomer = place.start("cache", "shop", &QUICK_STOP);
