@@ -138,7 +138,7 @@ fn an_overlapping_route_breaks_a_host_only_if_it_stops_a_launch_or_traffic() {
     std::fs::write(&settings, "ipalloc-range = \"10.32.0.0/12\"\n").expect("written");
     a.set_environment("WEFT_CONFIG", &settings.to_string_lossy());
     assert_eq!(overlap_severity(&a).as_deref(), Some("warning"));
-    a.launch(&[]);
+    a.launch(&["--no-encryption"]);
     a.weft(&["expose"]).ok();
     assert_eq!(overlap_severity(&a).as_deref(), Some("warning"));
     a.shell("ip route replace 10.32.0.0/13 dev eth0; ip route del 10.0.0.0/8")

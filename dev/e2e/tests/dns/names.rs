@@ -268,7 +268,9 @@ fn t215_stale_gossip_does_not_revive_the_names_of_a_restarted_peer() {
     // The far end hears nothing while the peer dies and comes back without the name.
     let far = hosts[2].daemon_pid().expect("it runs");
     lab::namespace::signal(far, rustix::process::Signal::STOP);
-    hosts[0].weft(&["stop"]).ok();
+    let weave = hosts[0].path("weave");
+    std::os::unix::fs::symlink(hosts[0].program(), &weave).expect("a link");
+    hosts[0].shell(&format!("{} stop", weave.display())).ok();
     hosts[0].launch(&["--no-discovery", &hosts[1].address(0)]);
     hosts[0].wait_established(1);
     lab::namespace::signal(far, rustix::process::Signal::CONT);
@@ -423,7 +425,7 @@ fn added_names_survive_a_restart_but_not_their_containers() {
         };
         assert_eq!(found("kept"), "10.32.0.77\n");
         assert_eq!(found("host"), "10.32.0.5\n");
-        assert_eq!(found("ext"), if is_killed { "10.1.1.1\n" } else { "" });
+        assert_eq!(found("ext"), "10.1.1.1\n");
         assert_eq!(found("removed"), "");
         assert_eq!(found("left"), if is_killed { "10.32.0.79\n" } else { "" });
     }

@@ -85,7 +85,7 @@ fn the_mac_table_is_sized_by_a_setting_that_a_reload_applies() {
     };
     hosts[0].set_environment("WEFT_CONFIG", &settings.to_string_lossy());
     set(8192);
-    hosts[0].launch(&[]);
+    hosts[0].launch(&["--no-encryption"]);
     hosts[1].join(&[&hosts[0]]);
     let [near, _far] = [(0, "10.32.0.1/24"), (1, "10.32.0.2/24")]
         .map(|(host, address)| lab.attached(&hosts[host], "c", &[address]));
