@@ -4,6 +4,7 @@
 mod attach;
 mod bridge;
 mod host;
+mod isolation;
 mod merging;
 mod netns_programs;
 mod proc;
