@@ -198,8 +198,7 @@ pub enum Dispute {
     },
     /// It was given to us or restored, and another peer may know better.
     #[error(
-        "range contested: {range} was transferred to this peer or restored from a backup, but {former} has not confirmed it yet; if that host is gone, run 'weft rmpeer {name}'",
-        name = former.name
+        "range contested: {range} was transferred to this peer or restored from a backup, but {former} has not confirmed it yet"
     )]
     Unconfirmed {
         /// The range.

@@ -1,7 +1,7 @@
 //! Adds the remedy from the catalogue of health conditions to a refusal of the allocator.
 
 use ipam::Refusal;
-use ipam::refusal::NoRing;
+use ipam::refusal::{Dispute, NoRing};
 use mesh::FAILURE_DETECTION_MAX;
 use report::health::{Condition, Kind};
 
@@ -20,6 +20,12 @@ pub(super) fn explain(refusal: &Refusal) -> String {
         }
         Refusal::OtherRange { .. } => with_remedy(Kind::OtherRange),
         Refusal::IsUs(_) => with_remedy(Kind::PeerIsSelf),
+        Refusal::Disputed(Dispute::Unconfirmed { former, .. }) => {
+            format!(
+                "{refusal}; if that host is gone for good, run 'weft rmpeer {}'",
+                former.name
+            )
+        }
         Refusal::NoRing(_)
         | Refusal::Cancelled
         | Refusal::Disabled

@@ -168,7 +168,7 @@ fn passing() -> Vec<Notice> {
             }
             .into(),
             "disputed",
-            "range contested: 0.0.0.0-0.0.0.3 was transferred to this peer or restored from a backup, but 00:00:00:00:00:01 has not confirmed it yet; if that host is gone, run 'weft rmpeer 00:00:00:00:00:01'",
+            "range contested: 0.0.0.0-0.0.0.3 was transferred to this peer or restored from a backup, but 00:00:00:00:00:01 has not confirmed it yet",
         ),
         (
             Refusal::PeersSilent {
