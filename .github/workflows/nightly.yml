@@ -39,6 +39,8 @@ jobs:
             command: cargo xtask bench crash
           - name: soak
             command: cargo xtask bench soak
+          - name: bridge parity
+            command: cargo xtask bench parity
           - name: advisories
             command: bash .ci/dependencies
     # The tests need Debian and root. They mount overlays in /tmp, which therefore must not be on the container's own.

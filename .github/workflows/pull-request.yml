@@ -39,6 +39,8 @@ jobs:
             command: cargo xtask test --extended --part docker
           - name: extended tests (kubernetes)
             command: cargo xtask test --extended --part kubernetes
+          - name: extended tests (long)
+            command: cargo xtask test --extended --part long
     # The tests need Debian and root. They mount overlays in /tmp, which therefore must not be on the container's own.
     container:
       image: rust:1.100-bookworm

@@ -5,6 +5,8 @@
 //!
 //! An error response is a `Failure` with a 4xx or 5xx status.
 
+pub mod access;
+pub mod compose;
 pub mod containers;
 pub mod endpoint;
 pub mod explain;

@@ -1,8 +1,9 @@
 //! The daemon: the asynchronous shell around the node, with the endpoints of this host, their rules, and its status.
 //!
 //! The modules are layers. Each uses only those listed before it (ARCHITECTURE.md):
-//! `base`, `cluster`, `host`, `endpoint`, `directory`, `status`, `flows`, `diagnostics`, `http`, `policy`, `state`, `runtime`, `lifecycle`.
+//! `base`, `cluster`, `host`, `endpoint`, `access`, `directory`, `status`, `flows`, `diagnostics`, `http`, `policy`, `state`, `runtime`, `lifecycle`.
 
+mod access;
 pub mod base;
 pub mod cluster;
 mod diagnostics;

@@ -33,12 +33,12 @@ use tokio::sync::watch;
 use wire::PeerName;
 
 pub use crate::base::config::{Config, DEFAULT_PORT, Orchestration};
-pub use crate::diagnostics::responder::StorageRequest;
+pub use crate::diagnostics::responder::ComposeRequest;
 pub use crate::directory::own::ContainerReport;
 use crate::directory::own::OwnContainers;
 pub use crate::endpoint::{
     Confinement, ContainerSource, Endpoints, Inspected, NamedNetworks, NetworkError, OwnNames,
-    Request, RuntimeError, Wanted, WantedNetwork, WayOut,
+    Request, RuntimeError, TemporaryEndpoint, Wanted, WantedNetwork, WayOut,
 };
 use crate::status::collector::Collector;
 pub use crate::status::model::{RuntimeStatus, StatusSource};

@@ -11,6 +11,7 @@
 
 mod containers;
 mod deferred;
+mod fallback;
 mod feed;
 mod history;
 mod listen_address;
@@ -20,8 +21,9 @@ mod screen;
 mod server;
 mod streams;
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -32,20 +34,21 @@ use linux::container::resolver::ResolverSockets;
 use linux::socket::datagrams::ServerSocket;
 use names::answer::{Responder, Scope};
 use names::upstream::ServerHealth;
-use names::zone::Zone;
+use names::zone::{LocalNetworks, Zone};
 use names::{Hostname, ZoneChange};
 use parking_lot::Mutex;
 use platform::task::{Task, Tasks};
 use platform::{clock, random};
 use report::health::advice::Advice;
 use report::health::{self, Kind};
-use tokio::sync::{Notify, mpsc};
-use wire::{Ipv6Prefix, PeerName};
+use tokio::sync::{Notify, mpsc, oneshot};
+use wire::{Ipv4Cidr, Ipv6Prefix, PeerName};
 
 pub use containers::{ContainerId, ContainerView};
-use feed::{Feed, ServerCommand};
+use feed::{ContainerCommand, Feed, ServerCommand};
 pub use options::DnsOptions;
 pub use screen::{Hooks, LookupObserver, Release, Screen};
+use streams::ListenerChange;
 
 /// The capacity of the queue of listener changes for the TCP task.
 const LISTENER_CHANGES_MAX: usize = 2 * listen_address::EXPOSED_MAX + 8;
@@ -174,10 +177,12 @@ pub struct Dns {
     options: Arc<DnsOptions>,
     ipv6_prefix: Option<Ipv6Prefix>,
     feed: Arc<Feed>,
+    listener_changes: mpsc::Sender<ListenerChange>,
     published: Shared,
     counters: Arc<QueryCounters>,
-    /// The tasks for TCP and for the file of names, which stop when the last handle is dropped.
-    _tasks: Arc<[Task; 2]>,
+    fallback: fallback::Stopper,
+    /// The tasks for TCP, the file of names and the fallbacks, which stop when the last handle is dropped.
+    _tasks: Arc<[Task; 3]>,
 }
 
 /// A callback for every DNS name that is added or removed. It is called in order, before the reply to the request that
@@ -262,9 +267,13 @@ impl Dns {
         let history = history.keep_current(Arc::clone(&feed), Arc::clone(&new_name));
         let history = tasks.spawn("dns history", history);
 
+        let fallback_outdated = Arc::new(Notify::new());
+        let (fallback, fallbacks) = fallback::start(&feed, &fallback_outdated, tasks);
+
         let server = server::Config {
             zone,
             new_name,
+            fallback_outdated,
             responder: Responder::new(options.ttl_secs, random::bytes()?)
                 .with_single_addresses(options.answers_one_address),
             scopes: scopes::Scopes::new(has_projects, scopes),
@@ -277,20 +286,52 @@ impl Dns {
             options,
             ipv6_prefix,
             feed,
+            listener_changes,
             published,
             counters: Arc::default(),
-            _tasks: Arc::new([streams, history]),
+            fallback,
+            _tasks: Arc::new([streams, history, fallbacks]),
         };
 
         server::start(server, &dns, jobs, tasks)?;
-        listen_address::AddressWatcher::new(&dns, bridges, listener_changes)
-            .start(sockets, tasks)?;
+        listen_address::AddressWatcher::new(&dns, bridges).start(sockets, tasks)?;
         Ok(dns)
     }
 
     /// Tells the server which subnets belong to one named network.
     pub fn set_parts(&self, parts: names::zone::Parts) {
         self.feed.send(ServerCommand::Parts(parts));
+    }
+
+    /// Returns the addresses that clients get for each name, with their hosts, unless names are still arriving after the start.
+    pub async fn serving(&self, names: Vec<Hostname>) -> Option<Vec<BTreeMap<Ipv4Addr, PeerName>>> {
+        let (reply, response) = oneshot::channel();
+        self.feed.send(ServerCommand::Serving(names, reply));
+        response.await.ok()
+    }
+
+    /// Returns the addresses in these subnets that have a name.
+    pub async fn named_addresses(&self, subnets: BTreeSet<Ipv4Cidr>) -> BTreeSet<Ipv4Addr> {
+        let (reply, response) = oneshot::channel();
+        self.feed.send(ServerCommand::Named(subnets, reply));
+        response.await.unwrap_or_default()
+    }
+
+    /// Also answers at these sockets, which may be in another namespace. It knows their clients by their addresses.
+    pub async fn listen(&self, sockets: ResolverSockets) {
+        self.feed.send(ServerCommand::Listen(sockets.datagrams));
+        let change = ListenerChange::Open(sockets.streams);
+        // It fails only if the daemon is stopping.
+        let _ = self.listener_changes.send(change).await;
+    }
+
+    /// Closes the sockets of [`listen`](Self::listen).
+    pub async fn stop_listening(&self, address: SocketAddr) {
+        self.feed.send(ServerCommand::Close(address));
+        let _ = self
+            .listener_changes
+            .send(ListenerChange::Close(address))
+            .await;
     }
 
     /// Tells the server that this host's own names have been registered.
@@ -315,17 +356,29 @@ impl Dns {
     /// Answers at these sockets inside a container, until [`leave_container`](Self::leave_container).
     pub fn enter_container(&self, id: ContainerId, sockets: ResolverSockets, view: ContainerView) {
         self.feed
-            .send(ServerCommand::EnterContainer(id, sockets, view));
+            .send_about_container(ContainerCommand::Enter(id, sockets, view));
     }
 
     /// Replaces what the server knows of a container in which it listens.
     pub fn update_container(&self, id: ContainerId, view: ContainerView) {
-        self.feed.send(ServerCommand::UpdateContainer(id, view));
+        self.feed
+            .send_about_container(ContainerCommand::Update(id, view));
     }
 
     /// Closes the sockets inside a container.
     pub fn leave_container(&self, id: ContainerId) {
-        self.feed.send(ServerCommand::LeaveContainer(id));
+        self.feed.send_about_container(ContainerCommand::Leave(id));
+    }
+
+    /// Tells the server which names Docker's resolver has on the networks of other drivers.
+    pub fn set_local_networks(&self, local: LocalNetworks) {
+        self.feed
+            .send_about_container(ContainerCommand::LocalNetworks(local));
+    }
+
+    /// Leaves the queries inside containers to Docker's resolver, because the daemon is stopping.
+    pub async fn start_fallbacks(&self) {
+        self.fallback.start_all().await;
     }
 
     /// Sets why container names do not resolve on the host, although they should.

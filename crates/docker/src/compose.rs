@@ -1,8 +1,10 @@
 //! Compose projects that span hosts: which services a host runs, and which storage they use
 //! (docs/internals/compose.md).
 
+pub mod advice;
 pub mod mounts;
 pub mod override_file;
+pub mod placement;
 pub mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -36,12 +38,24 @@ pub const OVERRIDE_NAMES: [&str; 4] = [
     "docker-compose.override.yml",
     "docker-compose.override.yaml",
 ];
+/// The file for Weft's document if the project's files are named, and none of them is an override file. An override
+/// file that was left out may be meant for another environment.
+pub const OWN_NAME: &str = "compose.weft.yaml";
+
+/// A host's file gives this label to each service. Its value is that host's name if it runs the service, and otherwise the names of
+/// the hosts that do.
+pub const HOST_LABEL: &str = "weft.compose.host";
+/// The volumes and directories of a service of which each host has its own, separated by commas, or `*` for all.
+pub const SEPARATE_LABEL: &str = "weft.compose.separate";
 
 /// The proxy sets this label to `true` on the containers of a project that `--compose-projects` lists.
 pub const LISTED_LABEL: &str = "weft.compose.listed";
 
 /// A project's name is one label of a DNS name.
 const PROJECT_BYTES_MAX: usize = 63;
+
+/// The labels of a container.
+pub type Labels = BTreeMap<String, String>;
 
 /// The Compose service to which a container belongs.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -130,14 +144,14 @@ pub struct Listing {
     shared: BTreeMap<String, BTreeSet<String>>,
 }
 
-/// What a [`Listing`] says of a service.
+/// Where a service runs, by its container's [`HOST_LABEL`], or else by the [`Listing`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Placement {
-    /// The service's project is not in `--compose-projects`.
+    /// Neither says.
     Unlisted,
     /// The service runs on this host.
     Here,
-    /// `--compose-projects` names the project but not this service, so the service belongs on another host.
+    /// The service belongs on another host.
     Elsewhere,
 }
 
@@ -174,10 +188,22 @@ impl Listing {
         }
     }
 
-    /// Returns whether the operator shares or copies this storage between hosts.
-    pub fn is_shared(&self, project: &str, storage: &Storage) -> bool {
-        let mut names = self.shared.get(project).into_iter().flatten();
-        names.any(|name| without_final_slash(name) == storage.name)
+    /// Returns where the service of a container with these labels runs, as seen by this `host`.
+    pub fn placement_by(&self, service: &Service, labels: &Labels, host: &str) -> Placement {
+        match labels.get(HOST_LABEL) {
+            Some(named) if named == host => Placement::Here,
+            Some(_) => Placement::Elsewhere,
+            None => self.placement(service),
+        }
+    }
+
+    /// Returns whether the operator shares this storage between hosts, or wants a copy on each.
+    pub fn is_shared(&self, project: &str, labels: &Labels, storage: &Storage) -> bool {
+        let of_setting = self.shared.get(project).into_iter().flatten();
+        let of_label = labels.get(SEPARATE_LABEL).into_iter();
+        let of_label = of_label.flat_map(|list| list.split(',').map(str::trim));
+        let mut names = of_setting.map(String::as_str).chain(of_label);
+        names.any(|name| name == "*" || without_final_slash(name) == storage.name)
     }
 
     /// Returns the values of `--compose-projects` in which a project has these services, or is missing.
@@ -196,8 +222,18 @@ impl Listing {
 
     /// Returns why the network driver does not start a service that runs [elsewhere](Placement::Elsewhere), and what
     /// to do.
-    pub fn start_refusal(&self, service: &Service) -> String {
+    pub fn start_refusal(&self, service: &Service, labels: &Labels) -> String {
         let Service { project, name, .. } = service;
+        if let Some(hosts) = labels.get(HOST_LABEL) {
+            let place = match hosts.as_str() {
+                "" => "its own host".to_owned(),
+                hosts => hosts.escape_debug().to_string(),
+            };
+            return format!(
+                "this host does not run the service {name} of the project {project}: start it on {place}, or change that with \
+                 'weft compose {name}=HOST' in the project's directory"
+            );
+        }
         let own = self.services.get(project).into_iter().flatten();
         let wanted = Vec::from_iter(own.chain([name]).map(String::as_str));
 
@@ -313,6 +349,25 @@ mod tests {
             listing.placement(&service("wiki", "db")),
             Placement::Unlisted
         );
+    }
+
+    #[test]
+    fn a_containers_labels_come_before_the_settings() {
+        let listing = listing(&["shop=db"]).unwrap();
+        let labels = [(HOST_LABEL, "a"), (SEPARATE_LABEL, "cache, ./logs/")];
+        let labels = Labels::from(labels.map(|(name, value)| (name.to_owned(), value.to_owned())));
+
+        let placement = |name, host| listing.placement_by(&service("shop", name), &labels, host);
+        assert_eq!(placement("web", "a"), Placement::Here);
+        assert_eq!(placement("db", "b"), Placement::Elsewhere);
+        for (name, is_separate) in [("cache", true), ("./logs", true), ("data", false)] {
+            let storage = Storage {
+                name: name.to_owned(),
+                owner: String::new(),
+                is_writable: true,
+            };
+            assert_eq!(listing.is_shared("shop", &labels, &storage), is_separate);
+        }
     }
 
     #[test]

@@ -1,6 +1,8 @@
 //! A container as Docker Engine describes it, and the DNS names that follow from that.
 
+mod listed;
 mod network_names;
+mod own_names;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -16,6 +18,8 @@ use crate::membership::{self, Exclusion};
 use crate::naming::{FOLLOWS_NAME_LABEL, Naming, SHORT_ID_CHARS};
 use crate::ports::{self, Binding, HostPort};
 use crate::{DIRECTORY, PROGRAM};
+pub use listed::{ListEntry, STOPPED_STATES};
+pub use own_names::{InterfaceNames, NameSettings};
 
 /// A container with this label is in DNS only while its health check passes.
 pub const HEALTH_LABEL: &str = "weft.dns.require-healthy";
@@ -30,7 +34,7 @@ pub fn is_known_label(name: &str) -> bool {
 }
 
 /// A container.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Container {
     /// Full id.
     pub id: String,
@@ -84,6 +88,14 @@ pub struct Container {
     pub created: Timestamp,
     /// When it was last started, or the Unix epoch if the Engine does not say.
     pub started: Timestamp,
+    /// How often Docker has restarted it since a user started it.
+    pub restarts: u32,
+    /// Such as `running` or `restarting`.
+    pub state: String,
+    /// Its image, as its user has named it.
+    pub image_name: String,
+    /// Whether another host has the valid copy of its data. The Engine does not know that.
+    pub is_outranked: bool,
     /// The ports that it or its image declares, such as `80/tcp`.
     pub exposed_ports: Vec<String>,
     /// `starting`, `healthy` or `unhealthy`, if it has a health check.
@@ -115,6 +127,14 @@ pub struct Endpoint {
     /// The options for the network's driver.
     #[serde(rename = "DriverOpts")]
     pub options: Option<BTreeMap<String, String>>,
+    /// Its `gw-priority`, which decides the [order](crate::order) of the container's networks.
+    #[serde(rename = "GwPriority")]
+    pub priority: i64,
+    /// The container's links in this network, each as `TARGET:ALIAS`.
+    #[serde(rename = "Links")]
+    pub links: Option<Vec<String>>,
+    #[serde(rename = "DNSNames")]
+    dns_names: Option<Vec<String>>,
     #[serde(rename = "Aliases")]
     aliases: Option<Vec<String>>,
 }
@@ -146,6 +166,8 @@ struct Described {
     #[serde(default)]
     state: State,
     #[serde(default)]
+    restart_count: u32,
+    #[serde(default)]
     config: Config,
     #[serde(default)]
     host_config: HostConfig,
@@ -160,6 +182,7 @@ struct Described {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct State {
+    status: String,
     running: bool,
     pid: u32,
     started_at: String,
@@ -169,6 +192,7 @@ struct State {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Config {
+    image: String,
     hostname: String,
     domainname: String,
     stop_signal: Option<String>,
@@ -258,6 +282,10 @@ impl Container {
             service: hook_service.or_else(|| Service::from_labels(&labels)),
             created: described.created.parse().unwrap_or_default(),
             started: described.state.started_at.parse().unwrap_or_default(),
+            restarts: described.restart_count,
+            state: described.state.status,
+            image_name: described.config.image,
+            is_outranked: false,
             exposed_ports,
             stop_signal: described.config.stop_signal.unwrap_or_default(),
             labels,
@@ -330,9 +358,10 @@ impl Container {
         self.is_label_on(HEALTH_LABEL)
     }
 
-    /// Returns whether it is out of DNS until its health check passes.
+    /// Returns whether it is out of DNS: until its health check passes, or because its data is not the valid copy.
     pub fn is_suspended(&self) -> bool {
-        self.requires_health() && !self.shares_network() && self.is_healthy == Some(false)
+        self.is_outranked
+            || self.requires_health() && !self.shares_network() && self.is_healthy == Some(false)
     }
 
     fn is_label_on(&self, label: &str) -> bool {

@@ -1,7 +1,10 @@
 //! A network as Docker Engine describes it.
 
+pub mod gateway;
+pub mod options;
+
 use std::collections::BTreeMap;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::Ipv4Addr;
 
 use serde::Deserialize;
 
@@ -17,6 +20,9 @@ pub struct Network {
     pub driver: String,
     /// Whether it was created with `--internal`.
     pub internal: bool,
+    /// Whether it has IPv6.
+    #[serde(rename = "EnableIPv6")]
+    pub enable_ipv6: bool,
     /// The options of the network driver.
     pub options: Option<BTreeMap<String, String>>,
     /// Its labels.
@@ -68,20 +74,6 @@ pub struct Member {
     /// Its address with the prefix length.
     #[serde(rename = "IPv4Address", default)]
     pub address: String,
-}
-
-impl Network {
-    /// Returns the host address on which a bridge network publishes a port if the user specifies no address. Returns
-    /// `None` if that is the wildcard address.
-    pub fn default_port_address(&self) -> Option<IpAddr> {
-        let text = self
-            .options
-            .as_ref()?
-            .get("com.docker.network.bridge.host_binding_ipv4")?;
-        text.parse()
-            .ok()
-            .filter(|address| *address != Ipv4Addr::UNSPECIFIED)
-    }
 }
 
 impl Pool {

@@ -1,6 +1,6 @@
 //! The options of the proxy and of the network drivers.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use crate::naming::Naming;
 
@@ -83,4 +83,35 @@ impl PluginOptions {
         });
         (Some(&socket) != self.socket.as_ref()).then_some(socket)
     }
+
+    /// Returns the name of the local-scope driver.
+    pub fn mesh_driver(&self) -> Option<String> {
+        self.mesh_socket.as_deref().map(driver_of)
+    }
+
+    /// Returns the name of the global-scope driver.
+    pub fn global_driver(&self) -> Option<String> {
+        self.socket.as_deref().map(driver_of)
+    }
+
+    /// Returns the name of the driver whose networks span hosts by their names.
+    pub fn named_driver(&self) -> Option<String> {
+        self.named_socket().as_deref().map(driver_of)
+    }
+
+    /// Returns the names of all drivers.
+    pub fn drivers(&self) -> Vec<String> {
+        let all = [
+            self.mesh_driver(),
+            self.global_driver(),
+            self.named_driver(),
+        ];
+        all.into_iter().flatten().collect()
+    }
+}
+
+/// Returns the driver name that Docker Engine derives from a socket's path.
+fn driver_of(socket: &Path) -> String {
+    let name = socket.file_stem().unwrap_or_default();
+    name.to_string_lossy().into_owned()
 }

@@ -6,7 +6,7 @@ use std::ops::Range;
 
 use linux::netfilter::bridge_netfilter;
 
-use crate::client::{Docker, Version};
+use docker_engine::client::{Docker, Version};
 
 /// The releases of Docker Engine that load `br_netfilter` at their start, and rely on its default. Later ones set the
 /// sysctls if they need them. Lower numbers are those of Podman.

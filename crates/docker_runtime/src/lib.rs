@@ -1,23 +1,17 @@
-//! The Docker runtime: the Engine client, the API proxy and the libnetwork drivers. No other part of the daemon
-//! talks to the Engine. The formats and decisions are in the pure crate `docker`.
+//! The Docker runtime: the libnetwork drivers, and reconciliation with the Engine. It also starts the API proxy. The
+//! formats and decisions are in the pure crate `docker`.
 
-mod activation;
 mod bridges;
-mod client;
-mod compose_command;
+mod compose_api;
 mod containers;
 mod guard;
 mod health_conditions;
-mod hosts_file;
-mod labels;
 mod libnetwork;
+mod name_order;
 mod outage;
 mod plugin_config;
 mod policy_options;
-mod process;
 mod projects;
-mod proxy;
-mod proxy_access;
 mod published_ports;
 mod reconcile;
 mod reports;
@@ -25,6 +19,7 @@ mod sandboxes;
 mod signals;
 mod tenant;
 mod unenforced;
+mod view;
 
 use std::sync::{Arc, OnceLock};
 
@@ -36,21 +31,23 @@ use daemon::runtime::{
     Config, ContainerSource, Daemon, Runtime, RuntimeError, RuntimeStatus, StatusSource,
 };
 use docker::compose::Listing;
+use docker::container::NameSettings;
+use docker::network::options::Bridges;
+use docker::options::PluginOptions;
+use docker_engine::client::Docker;
+use docker_proxy::TcpPorts;
 use futures_util::future::LocalBoxFuture;
 use platform::http::text::{not_found, text};
 use platform::task::Task;
 use report::health::Condition;
 
-use client::Docker;
 use containers::Containers;
-use libnetwork::DefaultNetwork;
 pub use libnetwork::remove_stale;
+use libnetwork::{DefaultNetwork, GatewayNetwork};
 use plugin_config::DriverSetup;
 use projects::Projects;
-pub use proxy::install_program;
-use proxy_access::TcpPorts;
-pub use proxy_access::local_engine_tls;
 use reconcile::Reconciler;
+use view::{EngineView, runtime_error};
 
 /// Checks Docker's settings, and returns its runtime. Nothing on the host changes.
 pub fn prepare(config: &Config) -> anyhow::Result<Box<dyn Runtime>> {
@@ -75,33 +72,39 @@ impl Runtime for Unused {
 
 /// The runtime of a daemon that uses Docker. The sockets are present between `bind` and `start`.
 struct DockerRuntime {
-    client: Docker,
     containers: Arc<Containers>,
     /// The Compose projects that span hosts, with the services that this host runs (`--compose-projects`).
     listing: Listing,
+    nickname: String,
+    selector: compose_api::Selector,
+    /// Present once the runtime has started.
+    projects: Arc<OnceLock<Arc<Projects>>>,
     /// The prefixes of the labels that other hosts may read.
     shared_labels: Vec<String>,
-    proxy: Option<proxy::Bound>,
+    proxy: Option<docker_proxy::Bound>,
     libnetwork: Option<libnetwork::Bound>,
 }
 
 impl DockerRuntime {
     fn new(client: Docker, config: &Config) -> Self {
         let domain = config.dns.as_ref().map_or("", |dns| dns.domain.as_str());
+        let names = NameSettings {
+            domain: domain.trim_end_matches('.').to_owned(),
+            naming: config.proxy.as_ref().and_then(|proxy| proxy.names.clone()),
+        };
         Self {
             containers: Arc::new(Containers {
-                docker: client.clone(),
-                domain: domain.trim_end_matches('.').to_owned(),
-                naming: config.proxy.as_ref().and_then(|proxy| proxy.names.clone()),
-                plugin: OnceLock::new(),
+                view: Arc::new(EngineView::new(client, names, config.plugin.clone())),
                 findings: Arc::default(),
                 signals: signals::Signals::default(),
                 troubles: Arc::default(),
                 bridges: tokio::sync::Mutex::default(),
             }),
             listing: config.compose.clone(),
+            nickname: config.mesh.nickname.clone(),
+            selector: compose_api::Selector::new(config),
+            projects: Arc::default(),
             shared_labels: config.shared_labels.clone(),
-            client,
             proxy: None,
             libnetwork: None,
         }
@@ -110,21 +113,26 @@ impl DockerRuntime {
     async fn bind_sockets(&mut self, config: &Config) -> anyhow::Result<()> {
         if let Some(options) = &config.proxy {
             self.proxy = Some(
-                proxy::Bound::new(options.clone(), &self.client, &config.host.state_dir).await?,
+                docker_proxy::Bound::new(
+                    options.clone(),
+                    self.containers.view.engine(),
+                    &config.host.state_dir,
+                )
+                .await?,
             );
         }
 
         if let Some(options) = &config.plugin {
             let default = config.ipam.as_ref().map(|ipam| ipam.default_subnet);
             let setup = DriverSetup {
-                docker: self.client.clone(),
+                view: Arc::clone(&self.containers.view),
                 options: options.clone(),
                 default: default.map(|subnet| subnet.cidr(subnet.base())),
                 range: config
                     .ipam
                     .as_ref()
                     .map(|ipam| ipam.universe.cidr(ipam.universe.base())),
-                domain: self.containers.domain.clone(),
+                domain: self.containers.view.names.domain.clone(),
                 ignored_options: parking_lot::Mutex::default(),
                 network_conditions: parking_lot::Mutex::default(),
             };
@@ -135,29 +143,43 @@ impl DockerRuntime {
 
     /// Starts the proxy, the drivers and reconciliation. They run for as long as the returned tasks live.
     async fn start_tasks(&mut self, daemon: &Daemon) -> anyhow::Result<Vec<Task>> {
+        if let Err(error) = self.selector.write() {
+            tracing::warn!("Compose cannot read placed projects: {error:#}");
+        }
         let troubles = Arc::clone(&self.containers.troubles);
         let projects = Projects::new(
-            self.listing.clone(),
+            (self.listing.clone(), self.nickname.clone()),
             self.shared_labels.clone(),
-            self.client.clone(),
+            Arc::clone(&self.containers.view),
             troubles,
             daemon,
-        );
+        )?;
+        self.projects.get_or_init(|| Arc::clone(&projects));
         let mut kept = vec![
             daemon
                 .tasks
                 .spawn("ambiguous names", Arc::clone(&projects).watch_names()),
             daemon.tasks.spawn(
-                "storage questions",
+                "Compose questions",
                 Arc::clone(&projects.guard).answer_peers(),
             ),
+            daemon
+                .tasks
+                .spawn("Compose ledger", Arc::clone(&projects.guard).keep_in_step()),
         ];
 
-        let drivers = self.libnetwork.as_ref().map(libnetwork::Bound::setup);
+        let setup = self.libnetwork.as_ref().map(libnetwork::Bound::setup);
+        let options = setup.as_ref().map(|setup| &setup.options);
+        let context = docker_proxy::Context {
+            listing: self.listing.clone(),
+            scopes: Arc::clone(&projects.scopes),
+            drivers: options.map_or_default(PluginOptions::drivers),
+            named_driver: options.and_then(PluginOptions::named_driver),
+        };
         let proxy = self
             .proxy
             .take()
-            .map(|proxy| proxy.start(daemon, drivers.as_deref(), &projects, &mut kept))
+            .map(|proxy| proxy.start(daemon, context, &mut kept))
             .transpose()?;
         let plugin = self
             .libnetwork
@@ -165,9 +187,6 @@ impl DockerRuntime {
             .map(|bound| bound.start(daemon, &projects.guard, &mut kept))
             .transpose()?
             .flatten();
-        if let Some(plugin) = &plugin {
-            self.containers.plugin.get_or_init(|| Arc::clone(plugin));
-        }
 
         let reconciler = Reconciler::new(
             Arc::clone(&self.containers),
@@ -182,16 +201,21 @@ impl DockerRuntime {
     /// Collects the shared state that the status report and the control API read.
     fn services(&self) -> Services {
         Services {
+            projects: Arc::clone(&self.projects),
             findings: Arc::clone(&self.containers.findings),
             troubles: Arc::clone(&self.containers.troubles),
-            proxy_addresses: self.proxy.as_ref().map(proxy::Bound::addresses),
-            proxy_ports: self.proxy.as_ref().and_then(proxy::Bound::tcp_ports),
+            proxy_addresses: self.proxy.as_ref().map(docker_proxy::Bound::addresses),
+            proxy_ports: self.proxy.as_ref().and_then(docker_proxy::Bound::tcp_ports),
             setup: self.libnetwork.as_ref().map(libnetwork::Bound::setup),
             programs: self.proxy.as_ref().map(|proxy| Arc::clone(&proxy.programs)),
             network: self
                 .libnetwork
                 .as_ref()
                 .map(|bound| Arc::clone(&bound.default_network)),
+            gateway: self
+                .libnetwork
+                .as_ref()
+                .map_or_default(|bound| Arc::clone(&bound.gateway_network)),
         }
     }
 }
@@ -234,23 +258,33 @@ async fn remove_network(
     let Some(network) = network else {
         return Ok(Json(Guests::default()));
     };
-    let mut guests = network.remove().await?;
+    let mut guests = network.remove().await.map_err(runtime_error)?;
     if uri.query() == Some("named=true") {
-        guests.networks = network.remove_named().await?;
+        guests.networks = network.remove_named().await.map_err(runtime_error)?;
     }
     Ok(Json(guests))
+}
+
+/// Returns Docker's settings for bridges, which decide whether a network can be Weft's.
+async fn show_bridges(gateway: Option<Arc<GatewayNetwork>>) -> Result<Json<Bridges>, RuntimeError> {
+    match gateway {
+        Some(gateway) => gateway.outlook().await.map(Json).map_err(runtime_error),
+        None => Ok(Json(Bridges::default())),
+    }
 }
 
 /// The proxy and the drivers as the status shows them. Each is absent if it is off.
 #[derive(Default)]
 struct Services {
+    projects: Arc<OnceLock<Arc<Projects>>>,
     findings: Arc<policy_options::Findings>,
     troubles: Arc<health_conditions::Troubles>,
     proxy_addresses: Option<Vec<String>>,
     proxy_ports: Option<TcpPorts>,
     setup: Option<Arc<DriverSetup>>,
-    programs: Option<Arc<proxy::WaitPrograms>>,
+    programs: Option<Arc<docker_proxy::WaitPrograms>>,
     network: Option<Arc<DefaultNetwork>>,
+    gateway: Arc<OnceLock<Arc<GatewayNetwork>>>,
 }
 
 impl Services {
@@ -259,6 +293,8 @@ impl Services {
         let Self {
             proxy_addresses,
             network,
+            gateway,
+            projects,
             ..
         } = self;
         let show_addresses = move || async move {
@@ -271,8 +307,12 @@ impl Services {
             }
         };
 
-        Router::new()
+        compose_api::routes(projects)
             .route("/proxyaddrs", get(show_addresses))
+            .route(
+                "/v1/docker-bridges",
+                get(move || show_bridges(gateway.get().cloned())),
+            )
             .route(
                 "/v1/docker-network",
                 delete(move |uri| remove_network(network, uri)),
@@ -292,6 +332,11 @@ impl StatusSource for Services {
             .filter_map(TcpPorts::condition)
             .chain(self.findings.conditions())
             .chain(self.troubles.conditions())
+            .chain(
+                self.projects
+                    .get()
+                    .map_or_default(|projects| projects.conditions()),
+            )
             .chain(self.setup.iter().flat_map(|setup| setup.conditions()))
             .chain(
                 self.programs

@@ -9,6 +9,8 @@
 mod addresses;
 mod default_network;
 mod drivers;
+mod gateway_network;
+mod inside;
 mod messages;
 mod named;
 mod named_pools;
@@ -17,13 +19,12 @@ mod network_policies;
 mod networks;
 mod own_rules;
 mod pools;
-mod requester;
 mod start_check;
 mod stranded;
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use axum::Router;
@@ -41,9 +42,11 @@ use platform::task::Task;
 use crate::guard::Guard;
 use crate::plugin_config::DriverSetup;
 use crate::sandboxes::Sandboxes;
+use crate::view::Starts;
 pub(crate) use default_network::DefaultNetwork;
+use drivers::CallError;
 pub(crate) use drivers::Plugin;
-use drivers::{CallError, NETWORKS};
+pub(crate) use gateway_network::GatewayNetwork;
 pub(crate) use messages::select_endpoint_keys;
 
 /// The content type of the plugin protocol.
@@ -67,6 +70,8 @@ pub(crate) struct Bound {
     sockets: Vec<(Listener, Kind)>,
     setup: Arc<DriverSetup>,
     pub(crate) default_network: Arc<DefaultNetwork>,
+    /// Present once the drivers serve.
+    pub(crate) gateway_network: Arc<OnceLock<Arc<GatewayNetwork>>>,
 }
 
 impl Bound {
@@ -88,6 +93,7 @@ impl Bound {
         let setup = Arc::new(setup);
         Ok(Self {
             sockets,
+            gateway_network: Arc::default(),
             default_network: Arc::new(DefaultNetwork::new(Arc::clone(&setup))),
             setup,
         })
@@ -106,7 +112,17 @@ impl Bound {
         kept: &mut Vec<Task>,
     ) -> Result<Option<Arc<Plugin>>, StoreError> {
         let Daemon { store, tasks, .. } = daemon;
-        let (sandboxes, task) = Sandboxes::start(daemon, &self.setup.docker)?;
+        let view = Arc::clone(&self.setup.view);
+        view.load(store)?;
+        let has_ipv6 = daemon.endpoints.families().available().prefix().is_some();
+        let gateway_network = Arc::new(GatewayNetwork::new(
+            Arc::clone(&view),
+            Arc::clone(store),
+            has_ipv6,
+        ));
+        self.gateway_network
+            .get_or_init(|| Arc::clone(&gateway_network));
+        let (sandboxes, task) = Sandboxes::start(daemon, &view)?;
         kept.push(task);
         let plugin = Arc::new(Plugin {
             sandboxes,
@@ -115,12 +131,11 @@ impl Bound {
             pools: Mutex::default(),
             pass_wanted: tokio::sync::Notify::new(),
             setup: self.setup,
-            networks: Mutex::new(store.get(NETWORKS)?.unwrap_or_default()),
-            policies: Mutex::new(store.get(network_policies::RECORD)?.unwrap_or_default()),
-            named: Mutex::new(store.get(named_pools::RECORD)?.unwrap_or_default()),
+            view,
+            starts: Starts::default(),
+            gateway_network,
             listing_turn: tokio::sync::Mutex::default(),
             own_rules: own_rules::OwnRules::load(Arc::clone(store))?,
-            is_engine_serving: false.into(),
             guard: Arc::clone(guard),
             store: Arc::clone(store),
         });
@@ -143,8 +158,7 @@ impl Bound {
             ));
         }
 
-        // A managed plugin has no access to the Engine's API.
-        Ok((!plugin.setup.options.is_managed).then_some(plugin))
+        Ok((!plugin.view.is_without_engine()).then_some(plugin))
     }
 }
 
@@ -189,6 +203,11 @@ async fn answer(
     let (status, text) = match plugin.call(kind, call, &body).await {
         Ok(answer) => (StatusCode::OK, answer.to_string()),
         Err(CallError::Unknown) => return StatusCode::NOT_FOUND.into_response(),
+        // Docker Engine repeats an interrupted call without its body.
+        Err(CallError::Malformed(_)) if body.is_empty() => {
+            let error = "Weft's daemon restarted during this request: try again\n";
+            return (StatusCode::BAD_REQUEST, error).into_response();
+        }
         Err(CallError::Malformed(error)) => {
             return (StatusCode::BAD_REQUEST, error + "\n").into_response();
         }

@@ -2,20 +2,17 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use api::report::{Plugin as Shown, PluginConfig};
 use docker::options::PluginOptions;
 use wire::Ipv4Cidr;
 
-use crate::client::Docker;
-
-/// The network option that gives a network's containers a multicast route.
-pub(crate) const MULTICAST: &str = "works.weave.multicast";
+use crate::view::EngineView;
 
 /// The drivers that are offered to Docker Engine, with their settings.
-#[derive(Debug)]
 pub(crate) struct DriverSetup {
-    pub(crate) docker: Docker,
+    pub(crate) view: Arc<EngineView>,
     pub(crate) options: PluginOptions,
     /// The subnet of networks that specify none; `None` if IPAM is off.
     pub(crate) default: Option<Ipv4Cidr>,
@@ -30,25 +27,6 @@ pub(crate) struct DriverSetup {
 }
 
 impl DriverSetup {
-    /// Returns the name of the local-scope driver, which Docker Engine takes from the socket's file name.
-    pub(crate) fn mesh_driver(&self) -> Option<String> {
-        self.options.mesh_socket.as_deref().map(driver_of)
-    }
-
-    /// Returns the name of the driver whose networks span hosts by their names.
-    pub(crate) fn named_driver(&self) -> Option<String> {
-        self.options.named_socket().as_deref().map(driver_of)
-    }
-
-    /// Returns the names of all drivers.
-    pub(crate) fn drivers(&self) -> Vec<String> {
-        let sockets = self.options.mesh_socket.iter().chain(&self.options.socket);
-        sockets
-            .map(|socket| driver_of(socket))
-            .chain(self.named_driver())
-            .collect()
-    }
-
     /// Returns the health conditions of Docker's networks.
     pub(crate) fn conditions(&self) -> Vec<report::health::Condition> {
         let mut conditions = Vec::from_iter(self.ignored_options.lock().values().cloned());
@@ -74,14 +52,8 @@ impl DriverSetup {
                 default_subnet: self.default.map_or_default(|cidr| cidr.to_string()),
                 proc_path: "/proc".to_owned(),
             },
-            driver_name: options.socket.as_deref().map_or_default(driver_of),
-            mesh_driver_name: self.mesh_driver().unwrap_or_default(),
+            driver_name: options.global_driver().unwrap_or_default(),
+            mesh_driver_name: options.mesh_driver().unwrap_or_default(),
         }
     }
-}
-
-/// Returns the driver name that Docker Engine derives from a socket's path.
-fn driver_of(socket: &Path) -> String {
-    let name = socket.file_stem().unwrap_or_default();
-    name.to_string_lossy().into_owned()
 }

@@ -12,17 +12,18 @@ use policy::containers::{EGRESS, INGRESS, KEYS, OTHER_NETWORKS, UNBOUND};
 use report::health::{Condition, Kind};
 use wire::quote::printable;
 
-use crate::client::{Docker, DockerError};
-use crate::labels::{labels_for_policy, select_labels};
 use crate::libnetwork::Plugin;
 use crate::published_ports::ports_in_place_of_bridge;
+use crate::view::EngineView;
+use docker_engine::client::DockerError;
+use docker_engine::labels::{labels_for_policy, select_labels};
 
 /// The size limit of a container's `resolv.conf`.
 const RESOLV_CONF_BYTES_MAX: usize = 64 << 10;
 
 /// Returns the network policy settings for the interface that Weft attaches to a container.
 pub(crate) async fn confinement(
-    docker: &Docker,
+    view: &EngineView,
     container: &Container,
 ) -> Result<Confinement, DockerError> {
     let mut confinement = Confinement {
@@ -31,7 +32,7 @@ pub(crate) async fn confinement(
     };
     if !container.is_from_proxy {
         // Invalid labels are passed on, so that they fail an attachment and no other command.
-        let labels = labels_for_policy(docker, &container.image, &container.labels).await?;
+        let labels = labels_for_policy(view.engine(), &container.image, &container.labels).await?;
         confinement.keys = select_labels(labels.clone()).unwrap_or(labels);
         return Ok(confinement);
     }
@@ -45,7 +46,7 @@ pub(crate) async fn confinement(
     // keys are dropped if the image sets them.
     let weakening = [UNBOUND, OTHER_NETWORKS];
     if weakening.iter().any(|key| keys.contains_key(*key)) {
-        let image = Image::parse(&docker.describe_image(&container.image).await?)?;
+        let image = Image::parse(&view.engine().describe_image(&container.image).await?)?;
         let is_of_image = |key: &str| image.label(key).is_some_and(|value| !value.is_empty());
         keys.retain(|key, _| !weakening.contains(&key.as_str()) || !is_of_image(key));
     }
@@ -53,7 +54,7 @@ pub(crate) async fn confinement(
     let has_rules = keys.contains_key(INGRESS) || keys.contains_key(EGRESS);
     if has_rules && container.has_left_docker_network() {
         confinement.way_out = WayOut::InPlaceOfRuntime;
-        confinement.ports = ports_in_place_of_bridge(docker, container).await?;
+        confinement.ports = ports_in_place_of_bridge(view, container).await?;
     }
     Ok(confinement)
 }

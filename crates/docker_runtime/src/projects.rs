@@ -1,39 +1,45 @@
-//! The running containers of Compose projects: their scope in DNS, containers on the wrong host, and names that two
-//! projects share (docs/internals/compose.md). `guard` decides whether such a container may start. A project is
-//! "listed" if the setting `--compose-projects` (the "listing") names it, which makes it span hosts.
+//! The running containers of Compose projects: those on the wrong host or with the wrong data, those that keep exiting, and names
+//! that two projects share (docs/internals/compose.md). `guard` decides whether such a container may start. A project is
+//! "listed" if the setting `--compose-projects` (the "listing") names it.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use daemon::runtime::{Daemon, OwnNames};
-use docker::compose::mounts::MountPoint;
-use docker::compose::{Listing, Placement, Service, ambiguous_names};
+use daemon::runtime::{ContainerReport, Daemon, OwnNames};
+use docker::compose::{HOST_LABEL, Listing, Placement, Service, ambiguous_names};
 use docker::container::{Container, Endpoint};
-use docker::network::GATEWAY_NETWORK;
+use docker_proxy::Scopes;
 use jiff::Timestamp;
-use names::answer::Scope;
-use names::{NamesSnapshot, Network};
-use parking_lot::Mutex;
+use names::NamesSnapshot;
 use platform::clock;
-use platform::store::Store;
+use platform::store::{Store, StoreError};
 use platform::task;
 use report::health::{Condition, Kind};
 use serde::{Deserialize, Serialize};
 use wire::quote::printable;
 
-use crate::client::{Docker, DockerError};
-use crate::compose_command::advice_to_move;
-use crate::guard::Guard;
+use crate::guard::{Guard, Verdict};
 use crate::health_conditions::{ContainerCondition, Troubles};
-use crate::libnetwork::Plugin;
 use crate::reports;
+use crate::view::EngineView;
+use docker::compose::advice::advice_to_move;
+use docker_engine::client::DockerError;
 
 /// The name of the stored [`ListingTimes`] of each listed project.
 const LISTING_TIMES: &str = "compose_listing_times";
 /// The shortest interval between two searches for ambiguous names.
 const SEARCH_PAUSE: Duration = Duration::from_secs(2);
+/// A container counts as crashing after this many restarts, until it has been running for this long.
+const CRASHES_MIN: u32 = 3;
+const STEADY_SECS: i64 = 60;
+
+/// What is wrong with a running container.
+enum Fault {
+    Reported(String),
+    /// It must be stopped.
+    Fatal(String),
+}
 
 /// When a project and its services entered or left `--compose-projects`. A container that is on the wrong host is
 /// stopped only if it was created after that.
@@ -55,107 +61,47 @@ pub(crate) struct Projects {
     pub(crate) daemon: Daemon,
     /// The times of each listed project, by its name.
     times: BTreeMap<String, ListingTimes>,
-    docker: Docker,
+    view: Arc<EngineView>,
     troubles: Arc<Troubles>,
-    /// The addresses that have a project's scope in DNS, each with the id of its container.
-    scoped: Mutex<BTreeMap<Ipv4Addr, String>>,
+    pub(crate) scopes: Arc<Scopes>,
+    /// When this daemon started. The host may have had another name before.
+    started: Timestamp,
+    /// How other hosts see each crashing container between its runs, by its id.
+    crashing: parking_lot::Mutex<BTreeMap<String, (Condition, ContainerReport)>>,
 }
 
 impl Projects {
     pub(crate) fn new(
-        listing: Listing,
+        (listing, nickname): (Listing, String),
         shared_labels: Vec<String>,
-        docker: Docker,
+        view: Arc<EngineView>,
         troubles: Arc<Troubles>,
         daemon: &Daemon,
-    ) -> Arc<Self> {
-        Arc::new(Self {
+    ) -> Result<Arc<Self>, StoreError> {
+        Ok(Arc::new(Self {
+            started: clock::timestamp(clock::unix_time()),
+            crashing: parking_lot::Mutex::default(),
             times: record_listing(&listing, &daemon.store),
-            guard: Arc::new(Guard::new(listing.clone(), docker.clone(), daemon)),
+            guard: Arc::new(Guard::new(
+                (listing.clone(), nickname),
+                Arc::clone(&view),
+                daemon,
+            )?),
             listing,
             shared_labels,
             daemon: daemon.clone(),
-            docker,
+            scopes: Arc::new(Scopes::new(daemon.dns.clone(), view.engine().clone())),
+            view,
             troubles,
-            scoped: Mutex::default(),
-        })
+        }))
     }
 
     /// Describes a running container to other hosts.
     pub(crate) async fn report(&self, container: &Container, names: &OwnNames) {
         let storage = self.guard.storage_in_use(container).await;
-        let report = reports::describe(container, names, storage, &self.shared_labels);
+        let mut report = reports::describe(container, names, storage, &self.shared_labels);
+        report.is_crashing = self.crashing.lock().contains_key(&container.id);
         self.daemon.directory.report(report);
-    }
-
-    /// Makes the DNS server look a container's short names up in its Compose project, if the proxy has created it for a
-    /// listed project or has given it a resolver file. Otherwise they could lead to another project's containers.
-    pub(crate) async fn enter_project(&self, container: &Container) -> Result<(), DockerError> {
-        let Some(service) = &container.service else {
-            return Ok(());
-        };
-
-        let mut networks = vec![Network::of_project(&service.project)];
-        if container.listed_service().is_none() {
-            if !container.mounts.iter().any(MountPoint::is_resolver_file) {
-                return Ok(());
-            }
-            networks.push(Network::shared());
-        }
-
-        let forwards = !self.is_internal(container).await?;
-        let scope = Scope::Networks { networks, forwards };
-        self.set_scope(container, &scope).await;
-        Ok(())
-    }
-
-    /// Gives a scope to each address from which a container's queries can come, and takes it from its former ones.
-    async fn set_scope(&self, container: &Container, scope: &Scope) {
-        let Some(dns) = &self.daemon.dns else {
-            return;
-        };
-
-        let endpoints = container.endpoints.iter();
-        let mut addresses =
-            Vec::from_iter(endpoints.flat_map(|endpoint| endpoint.address.parse::<Ipv4Addr>()));
-        if !container.is_split_by_proxy() {
-            addresses.extend(self.gateway_network_address(container).await);
-        }
-
-        let mut scoped = self.scoped.lock();
-        let is_former = |address: &Ipv4Addr, owner: &mut String| {
-            *owner == container.id && !addresses.contains(address)
-        };
-        for (address, _) in scoped.extract_if(.., is_former) {
-            dns.set_scope(address.into(), Scope::Domain);
-        }
-
-        for address in addresses {
-            scoped.insert(address, container.id.clone());
-            dns.set_scope(address.into(), scope.clone());
-        }
-    }
-
-    /// Returns a container's address on the network of its default route, which its description leaves out. That network
-    /// does not exist until a container needs it.
-    async fn gateway_network_address(&self, container: &Container) -> Option<Ipv4Addr> {
-        let network = self.docker.network(GATEWAY_NETWORK).await.ok()?;
-        let member = network.containers?.remove(&container.id)?;
-        let (address, _) = member.address.split_once('/')?;
-        address.parse().ok()
-    }
-
-    /// Returns whether the container is on bridge networks that are all internal.
-    async fn is_internal(&self, container: &Container) -> Result<bool, DockerError> {
-        if !container.is_split_by_proxy() || container.has_no_docker_network() {
-            return Ok(false);
-        }
-        for endpoint in &container.endpoints {
-            if !self.docker.network(&endpoint.network).await?.internal {
-                return Ok(false);
-            }
-        }
-        Ok(true)
     }
 
     /// Reports a container, running or not, that depends on something that the proxy no longer does for Compose.
@@ -190,42 +136,107 @@ impl Projects {
         reported.entry(container.id.clone()).or_insert(report);
     }
 
-    /// Reports a container that contradicts `--compose-projects`, and stops a new container whose service belongs on
-    /// another host. Returns whether the container was stopped.
-    pub(crate) async fn check_placement(
-        &self,
-        container: &Container,
-        plugin: Option<&Plugin>,
-    ) -> Result<bool, DockerError> {
+    /// Reports a container that keeps exiting, whether it runs at this moment or not.
+    pub(crate) fn check_restarts(&self, container: &Container) {
         let Some(service) = &container.service else {
-            return Ok(false);
+            return;
         };
-        let is_named = |endpoint: &Endpoint| {
-            plugin.is_some_and(|plugin| plugin.named_network(&endpoint.network).is_some())
-        };
-        let is_on_named_network = container.endpoints.iter().any(is_named);
-        let spans_hosts = is_on_named_network || container.listed_service().is_some();
-        if spans_hosts && service.is_one_off {
-            return Ok(false);
+        let uptime = clock::unix_time().as_secs().cast_signed() - container.started.as_second();
+        let is_unsteady =
+            container.state == "restarting" || container.pid.is_some() && uptime < STEADY_SECS;
+        let is_placed = self.guard.placement(service, &container.labels) != Placement::Unlisted;
+        if !is_placed || !is_unsteady || container.restarts < CRASHES_MIN {
+            self.crashing.lock().remove(&container.id);
+            return;
         }
 
-        let placement = self.listing.placement(service);
-        let is_stopped =
-            placement == Placement::Elsewhere && self.is_newer_than_listing(container, service);
+        let name = printable(&container.name);
+        let evidence = format!(
+            "the container {name} of the project {} keeps exiting",
+            service.project
+        );
+        let condition = Condition::new(Kind::ComposeCrashing, evidence).about(&name);
+        let mut report = reports::describe(container, &OwnNames::default(), Vec::new(), &[]);
+        report.container.is_restarting = true;
+        self.crashing
+            .lock()
+            .insert(container.id.clone(), (condition, report));
+    }
 
-        let fault = match placement {
-            Placement::Elsewhere if is_stopped => {
-                Some("was stopped, because this host does not list its service".to_owned())
-            }
-            Placement::Elsewhere => {
-                Some("runs here, although this host does not list its service".to_owned())
-            }
-            Placement::Here if !spans_hosts => self.network_fault(container, service).await?,
-            Placement::Here | Placement::Unlisted => None,
-        };
-        let Some(fault) = fault else {
+    /// Reports a running container that contradicts its project's placement, and stops a new one that must not run here. Marks
+    /// one whose data is not the valid copy. Returns whether the container was stopped.
+    pub(crate) async fn check_placement(
+        &self,
+        container: &mut Container,
+    ) -> Result<bool, DockerError> {
+        let Some(service) = container.service.clone() else {
             return Ok(false);
         };
+        let placement = self.guard.placement(&service, &container.labels);
+        if placement == Placement::Unlisted && !self.guard.knows(&service.project) {
+            return Ok(false);
+        }
+        let is_named = |endpoint: &Endpoint| {
+            self.view
+                .recorded(&endpoint.network)
+                .is_some_and(|record| record.pool.is_some())
+        };
+        let spans_hosts =
+            container.endpoints.iter().any(is_named) || container.listed_service().is_some();
+
+        let mut fault = match container.label(HOST_LABEL) {
+            _ if service.is_one_off && (spans_hosts || !self.is_listed(&service)) => None,
+            Some(_) => self.fault_by_label(container, &service, placement).await,
+            None => {
+                self.fault_without_label(container, &service, spans_hosts)
+                    .await?
+            }
+        };
+        if !service.is_one_off {
+            let is_guarded = placement == Placement::Here || spans_hosts;
+            match self
+                .guard
+                .check_running(container, &service, is_guarded)
+                .await
+            {
+                Verdict::Fine => {}
+                Verdict::Outranked => container.is_outranked = true,
+                Verdict::WithoutData(why) if is_guarded => fault = Some(Fault::Fatal(why)),
+                Verdict::WithoutData(why) => {
+                    let advice =
+                        "If it is another project of the same name, rename it with Compose's -p";
+                    fault = Some(Fault::Fatal(format!("{why}. {advice}")));
+                }
+            }
+        }
+        self.settle(container, &service, fault).await
+    }
+
+    fn is_listed(&self, service: &Service) -> bool {
+        self.listing.placement(service) != Placement::Unlisted
+    }
+
+    /// Records a container's fault, or that it has none, and stops it for a fatal one. Returns whether it was stopped.
+    async fn settle(
+        &self,
+        container: &Container,
+        service: &Service,
+        fault: Option<Fault>,
+    ) -> Result<bool, DockerError> {
+        let (fault, is_stopped) = match fault {
+            Some(Fault::Fatal(why)) => (format!("was stopped, because {why}"), true),
+            Some(Fault::Reported(fault)) => (fault, false),
+            None => {
+                let mut reported = self.troubles.containers.lock();
+                reported.retain(|id, report| {
+                    *id != container.id || report.condition.kind != Kind::ComposeMisplaced
+                });
+                return Ok(false);
+            }
+        };
+        if is_stopped {
+            self.view.engine().kill(&container.id).await?;
+        }
 
         let name = printable(&container.name);
         let evidence = format!(
@@ -236,15 +247,82 @@ impl Projects {
             condition: Condition::new(Kind::ComposeMisplaced, evidence).about(&name),
             lasts_until_removal: is_stopped,
         };
-
-        if is_stopped {
-            self.docker.kill(&container.id).await?;
-        }
         self.troubles
             .containers
             .lock()
             .insert(container.id.clone(), report);
         Ok(is_stopped)
+    }
+
+    /// Examines a container that was created from a host's file.
+    async fn fault_by_label(
+        &self,
+        container: &Container,
+        service: &Service,
+        placement: Placement,
+    ) -> Option<Fault> {
+        if placement == Placement::Elsewhere {
+            return Some(match container.created > self.started {
+                true => Fault::Fatal("its service is placed on other hosts".to_owned()),
+                false => Fault::Reported("was created for a host of another name".to_owned()),
+            });
+        }
+        if let Some(checkout) = self.guard.checkout(&container.labels).await
+            && !checkout
+                .placement
+                .services_of(&self.guard.nickname)
+                .contains(&service.name)
+        {
+            let fault = "still runs here, although the placement no longer says so";
+            return Some(Fault::Reported(fault.to_owned()));
+        }
+
+        let networks = container
+            .endpoints
+            .iter()
+            .map(|endpoint| endpoint.network_name.as_str());
+        let bridge = self.guard.find_own_bridge(service, networks).await?;
+        Some(Fault::Reported(format!(
+            "is on the network {bridge}, which is a bridge of this host alone"
+        )))
+    }
+
+    /// Examines a container by the listing, or else by the placement that Compose should have read.
+    async fn fault_without_label(
+        &self,
+        container: &Container,
+        service: &Service,
+        spans_hosts: bool,
+    ) -> Result<Option<Fault>, DockerError> {
+        Ok(match self.listing.placement(service) {
+            Placement::Elsewhere if self.is_newer_than_listing(container, service) => Some(
+                Fault::Fatal("this host does not list its service".to_owned()),
+            ),
+            Placement::Elsewhere => Some(Fault::Reported(
+                "runs here, although this host does not list its service".to_owned(),
+            )),
+            Placement::Here if spans_hosts => None,
+            Placement::Here => self
+                .network_fault(container, service)
+                .await?
+                .map(Fault::Reported),
+            Placement::Unlisted => self
+                .guard
+                .checkout(&container.labels)
+                .await
+                .map(|checkout| {
+                    let is_placed = checkout
+                        .placement
+                        .services_of(&self.guard.nickname)
+                        .contains(&service.name);
+                    match container.created > checkout.written && !is_placed {
+                        true => Fault::Fatal(
+                            "the placement does not give this host its service".to_owned(),
+                        ),
+                        false => Fault::Reported("was created without the placement".to_owned()),
+                    }
+                }),
+        })
     }
 
     /// Returns what keeps a listed service from finding those of other hosts, if it has a network of its own that is not
@@ -256,13 +334,7 @@ impl Projects {
     ) -> Result<Option<String>, DockerError> {
         let mut fault = None;
         for endpoint in &container.endpoints {
-            match self
-                .docker
-                .network(&endpoint.network)
-                .await?
-                .driver
-                .as_str()
-            {
+            match self.view.network(&endpoint.network).await?.driver.as_str() {
                 "host" | "null" | "macvlan" | "ipvlan" => {}
                 "bridge" => {
                     let advice = advice_to_move(&self.listing, service, &container.labels);
@@ -293,7 +365,16 @@ impl Projects {
 
     /// Forgets a container that has exited, or has been removed (`is_removed`).
     pub(crate) fn forget(&self, id: &str, is_removed: bool) {
-        self.daemon.directory.forget(id);
+        let mut crashing = self.crashing.lock();
+        crashing.retain(|other, _| other != id || !is_removed);
+        match crashing.get(id) {
+            Some((_, report)) => self.daemon.directory.report(report.clone()),
+            None => self.daemon.directory.forget(id),
+        }
+        drop(crashing);
+
+        self.guard.note_exit(id, is_removed);
+        self.scopes.forget(id);
         let mut reported = self.troubles.containers.lock();
         if is_removed
             || reported
@@ -302,17 +383,25 @@ impl Projects {
         {
             reported.remove(id);
         }
-
-        for (address, _) in self.scoped.lock().extract_if(.., |_, owner| owner == id) {
-            if let Some(dns) = &self.daemon.dns {
-                dns.set_scope(address.into(), Scope::Domain);
-            }
-        }
     }
 
     /// Returns the ids of the containers that have a health condition.
     pub(crate) fn reported(&self) -> Vec<String> {
-        self.troubles.containers.lock().keys().cloned().collect()
+        let mut ids = Vec::from_iter(self.troubles.containers.lock().keys().cloned());
+        ids.extend(self.crashing.lock().keys().cloned());
+        ids
+    }
+
+    /// Returns the conditions of crashing containers, and of second copies.
+    pub(crate) fn conditions(&self) -> Vec<Condition> {
+        let mut conditions = self.guard.conditions();
+        conditions.extend(
+            self.crashing
+                .lock()
+                .values()
+                .map(|(condition, _)| condition.clone()),
+        );
+        conditions
     }
 
     /// Searches for ambiguous names whenever the name table changes, until the node stops.

@@ -6,11 +6,14 @@ use api::v1::endpoint::PublishedPort;
 use docker::container::Container;
 use docker::ports::Binding;
 
-use crate::client::{Docker, DockerError};
+use docker::network::options::port_address;
+use docker_engine::client::DockerError;
+
+use crate::view::EngineView;
 
 /// Returns a container's ports as Docker's default bridge would publish them.
 pub(crate) async fn ports_in_place_of_bridge(
-    docker: &Docker,
+    view: &EngineView,
     container: &Container,
 ) -> Result<Vec<PublishedPort>, DockerError> {
     let mut default_address = None;
@@ -19,8 +22,8 @@ pub(crate) async fn ports_in_place_of_bridge(
         .iter()
         .any(|binding| binding.host_address.is_none())
     {
-        default_address = match docker.network("bridge").await {
-            Ok(bridge) => bridge.default_port_address(),
+        default_address = match view.network("bridge").await {
+            Ok(bridge) => port_address(&bridge.options),
             Err(DockerError::NoSuchNetwork(_)) => None,
             Err(error) => return Err(error),
         };

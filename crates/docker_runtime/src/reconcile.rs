@@ -6,8 +6,8 @@
 //!   events ──────────────────────┘  └─► a pass over the networks (`libnetwork::networks`)
 //! ```
 //!
-//! An event only says what to inspect. Each pass works from the Engine's current description, so a missed event delays
-//! a change by at most one period.
+//! An event only says what to inspect. Each pass works from the Engine's current description, so a missed event only delays
+//! a change until the container's turn.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use daemon::runtime::{Daemon, Endpoints};
 use docker::container::Container;
+use docker::order::seating::Seating;
 use host::{DOCKER, LivenessEvent, PairUser};
 use linux::netns::Netns;
 use parking_lot::Mutex;
@@ -23,18 +24,20 @@ use platform::clock;
 use platform::task::{self, Task, Tasks};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use crate::client::{DockerError, Event, Events};
 use crate::containers::Containers;
 use crate::libnetwork::Plugin;
 use crate::outage::{Consequence, Outage};
-use crate::process;
 use crate::projects::Projects;
-use crate::proxy::Proxy;
 use crate::tenant::tenant;
 use crate::unenforced::LateCheck;
+use docker_engine::client::{DockerError, Event, Events};
+use docker_engine::process;
+use docker_proxy::Proxy;
 
-/// The interval between full reconciliations of all containers and networks.
+/// The interval between two lists of all containers and networks.
 const PERIOD: Duration = Duration::from_secs(30);
+/// How many containers are inspected in one period although no event has named them.
+const IN_TURN_MAX: usize = 50;
 /// The first such interval after subscribing to events. It is shorter, to catch operations that were in progress.
 const FIRST_PERIOD: Duration = Duration::from_secs(5);
 /// How soon after a container's exit Weft checks whether the Engine still serves requests. An Engine that is shutting
@@ -62,6 +65,8 @@ pub(crate) struct Reconciler {
     passes: Mutex<BTreeMap<String, Option<Cause>>>,
     /// Enforces [`INSPECTIONS_MAX`].
     inspections: Semaphore,
+    /// The containers whose last pass has failed, or that a signal may not stop. They do not wait for their turn.
+    unsettled: Mutex<BTreeSet<String>>,
 }
 
 /// Why a container is inspected. If several requests wait, the greatest cause counts.
@@ -75,6 +80,8 @@ enum Cause {
 struct WatchState {
     /// The ids of the containers that are known to run.
     running: BTreeSet<String>,
+    /// The running containers that have not had their turn in this round.
+    due: Vec<String>,
     outage: Outage,
     backoff: Duration,
     /// The cause of the passes for the next list of containers.
@@ -92,7 +99,7 @@ impl Reconciler {
     ) -> Self {
         let troubles = Arc::clone(&containers.troubles);
         Self {
-            late_check: LateCheck::new(containers.docker.clone(), plugin.clone(), troubles),
+            late_check: LateCheck::new(Arc::clone(&containers.view), plugin.clone(), troubles),
             containers,
             projects,
             endpoints: daemon.endpoints.clone(),
@@ -101,6 +108,7 @@ impl Reconciler {
             tasks: daemon.tasks.clone(),
             passes: Mutex::default(),
             inspections: Semaphore::new(INSPECTIONS_MAX),
+            unsettled: Mutex::default(),
         }
     }
 
@@ -141,6 +149,7 @@ impl Reconciler {
             .is_some_and(|proxy| proxy.is_first_start);
         let mut state = WatchState {
             running: BTreeSet::new(),
+            due: Vec::new(),
             outage: Outage::default(),
             backoff: BACKOFF_MIN,
             cause: if is_first_start {
@@ -164,12 +173,12 @@ impl Reconciler {
 
     /// Subscribes to the Engine's events, and handles them until the Engine ends the stream.
     async fn run_subscription(self: &Arc<Self>, state: &mut WatchState) -> Result<(), DockerError> {
-        let docker = &self.containers.docker;
-        let events = docker.events().await?;
+        let view = &self.containers.view;
+        let events = view.engine().events().await?;
         // The list is taken after subscribing, so that no event falls between the two.
-        let running = docker.running().await?;
+        let running = view.running().await?;
 
-        crate::bridges::restore_filtering(docker).await;
+        crate::bridges::restore_filtering(view.engine()).await;
 
         state.backoff = BACKOFF_MIN;
         state.outage.end();
@@ -179,14 +188,14 @@ impl Reconciler {
         }
         self.endpoints.gc().running(DOCKER, running.clone()).await;
         self.request_stopped_passes(&running, state).await;
-        self.handle_list(running, state).await;
+        self.handle_list(running, usize::MAX, state).await;
 
-        if let Some(plugin) = &self.plugin {
-            plugin.set_engine_serving(true);
-        }
+        view.set_serving(true);
         let outcome = self.handle_events(events, state).await;
+        view.set_serving(false);
         if let Some(plugin) = &self.plugin {
-            plugin.set_engine_serving(false);
+            plugin.gateway_network.forget_defaults();
+            plugin.sandboxes.expect_boot();
         }
         self.containers.troubles.set_engine_away(true);
         outcome
@@ -200,6 +209,7 @@ impl Reconciler {
     ) -> Result<(), DockerError> {
         let mut timer = tokio::time::interval(PERIOD);
         timer.reset_after(FIRST_PERIOD);
+        let mut in_turn = usize::MAX;
         let mut shutdown_check = None;
         loop {
             tokio::select! {
@@ -214,9 +224,13 @@ impl Reconciler {
                     shutdown_check = None;
                     self.list_running(&mut state.outage).await;
                 }
+                ids = self.projects.guard.outdated_members() => {
+                    ids.into_iter().for_each(|id| self.request_pass(id, Cause::Change, None));
+                }
                 _ = timer.tick() => {
                     if let Some(running) = self.list_running(&mut state.outage).await {
-                        self.handle_list(running, state).await;
+                        self.handle_list(running, in_turn, state).await;
+                        in_turn = IN_TURN_MAX;
                     }
                     timer.reset();
                 }
@@ -227,7 +241,7 @@ impl Reconciler {
     /// Lists the running containers, and tells the garbage collector when the Engine stops answering and when it
     /// answers again.
     async fn list_running(&self, outage: &mut Outage) -> Option<BTreeSet<String>> {
-        let listed = self.containers.docker.running().await;
+        let listed = self.containers.view.running().await;
         match &listed {
             Ok(running) if outage.end() => {
                 self.endpoints.gc().running(DOCKER, running.clone()).await
@@ -261,11 +275,13 @@ impl Reconciler {
         state: &WatchState,
     ) {
         let enforces_policy = self.endpoints.enforces_policy();
-        let all = match self.containers.docker.all_containers().await {
+        let all = match self.containers.view.containers().await {
             Ok(all) => all,
             Err(error) => return tracing::debug!(%error, "cannot list Docker's containers"),
         };
 
+        let ids = BTreeSet::from_iter(all.iter().map(|container| container.id.as_str()));
+        self.reseat(None, |seating| seating.retain(|id| ids.contains(id)));
         for container in all {
             let is_relevant = enforces_policy || container.may_be_outdated();
             if is_relevant && !running.contains(&container.id) {
@@ -274,29 +290,35 @@ impl Reconciler {
         }
     }
 
-    /// Handles a new list of the running containers: reports missed starts and exits, and schedules a pass for each
-    /// one.
-    async fn handle_list(self: &Arc<Self>, running: BTreeSet<String>, state: &mut WatchState) {
+    /// Handles a new list of the running containers: reports missed starts and exits, and schedules passes for the new
+    /// containers and for `in_turn` of the others.
+    async fn handle_list(
+        self: &Arc<Self>,
+        running: BTreeSet<String>,
+        in_turn: usize,
+        state: &mut WatchState,
+    ) {
         for id in state.running.difference(&running) {
             self.report(id.clone(), LivenessEvent::Died).await;
         }
         for id in running.difference(&state.running) {
             self.report(id.clone(), LivenessEvent::Started).await;
         }
-        if let Some(plugin) = &self.plugin {
-            plugin.sandboxes.sweep().await;
+        if state.due.is_empty() || in_turn >= running.len() {
+            if let Some(plugin) = &self.plugin {
+                plugin.sandboxes.sweep().await;
+            }
+            state.due = Vec::from_iter(running.iter().cloned());
         }
-        for id in &running {
+        let mut wanted = std::mem::take(&mut *self.unsettled.lock());
+        wanted.extend(running.difference(&state.running).cloned());
+        wanted.extend(state.due.drain(..in_turn.min(state.due.len())));
+        for id in wanted.intersection(&running) {
             self.request_pass(id.clone(), state.cause, state.starting.clone());
         }
 
-        // The removal of a container that is reported although it does not run may have been missed.
-        for id in self
-            .projects
-            .reported()
-            .into_iter()
-            .filter(|id| !running.contains(id))
-        {
+        // A condition may have ended, or the removal of its container may have been missed.
+        for id in self.projects.reported() {
             self.request_pass(id, Cause::Change, None);
         }
 
@@ -313,6 +335,15 @@ impl Reconciler {
     async fn handle_event(self: &Arc<Self>, event: Event, running: &mut BTreeSet<String>) {
         if let Some(plugin) = &self.plugin {
             plugin.handle_event(&event);
+        }
+
+        if let Event::Connected { container, network }
+        | Event::Disconnected { container, network } = &event
+        {
+            let has_joined = matches!(event, Event::Connected { .. });
+            self.reseat(Some(container), |seating| {
+                seating.note(container, network, has_joined, clock::now())
+            });
         }
 
         match event {
@@ -338,18 +369,24 @@ impl Reconciler {
             }
             Event::Destroyed(id) => {
                 running.remove(&id);
+                self.reseat(Some(&id), |seating| seating.retain(|other| other != id));
                 self.report(id, LivenessEvent::Destroyed).await;
             }
-            Event::Changed(id) | Event::Connected { container: id, .. } => {
+            Event::Changed(id)
+            | Event::Connected { container: id, .. }
+            | Event::Disconnected { container: id, .. } => {
                 if running.contains(&id) {
                     self.request_pass(id, Cause::Change, None);
                 }
             }
-            // The driver has removed the names of a disconnected endpoint.
-            Event::Disconnected { .. }
-            | Event::NetworkCreated
-            | Event::NetworkRemoved { .. }
-            | Event::NetworksPruned => {}
+            Event::NetworkRemoved { id, .. } => self.containers.view.note_removed(&id),
+            Event::NetworkCreated | Event::NetworksPruned => {}
+        }
+    }
+
+    fn reseat(&self, container: Option<&str>, change: impl FnOnce(&mut Seating)) {
+        if let Some(plugin) = &self.plugin {
+            plugin.sandboxes.reseat(container, change);
         }
     }
 
@@ -391,6 +428,7 @@ impl Reconciler {
             while let Some(cause) = this.next_pass(&id) {
                 if let Err(error) = this.pass(&id, cause == Cause::Start).await {
                     tracing::debug!(id, %error, "cannot inspect the container");
+                    this.unsettled.lock().insert(id.clone());
                 }
             }
             drop(starting);
@@ -410,18 +448,22 @@ impl Reconciler {
     /// Inspects a container, and records it in this host's container directory and in its Compose project. Returns
     /// `None` unless the container runs.
     async fn inspect_running(&self, id: &str) -> Result<Option<Container>, DockerError> {
-        let container = match self.containers.docker.inspect(id).await {
+        let asked = clock::now();
+        let mut container = match self.containers.view.inspect(id).await {
             Err(DockerError::NoSuchContainer(_)) => {
                 self.projects.forget(id, true);
                 return Ok(None);
             }
             inspected => inspected?,
         };
+        if let Some(plugin) = &self.plugin {
+            plugin.sandboxes.describe(&container, asked).await;
+        }
         self.record_own_rules(&container);
         self.projects.check_outdated(&container);
-        let plugin = self.plugin.as_deref();
+        self.projects.check_restarts(&container);
         if container.pid.is_none()
-            || self.projects.check_placement(&container, plugin).await?
+            || self.projects.check_placement(&mut container).await?
             || self.late_check.check(&container).await?
         {
             self.projects.forget(id, false);
@@ -430,7 +472,7 @@ impl Reconciler {
 
         let names = self.containers.names(&container, None);
         self.projects.report(&container, &names).await;
-        self.projects.enter_project(&container).await?;
+        self.projects.scopes.enter_project(&container).await?;
         Ok(Some(container))
     }
 
@@ -500,6 +542,9 @@ impl Reconciler {
         // The refresh may have to wait for an attachment.
         drop(permit);
         let names = self.containers.names(&container, None);
+        if names.is_stopping {
+            self.unsettled.lock().insert(id.to_owned());
+        }
         self.endpoints.refresh(id, pid, names, has_started).await;
         Ok(())
     }
@@ -526,7 +571,7 @@ impl Reconciler {
     async fn name_pairs(&self, container: &Container) -> bool {
         let mut has_new = false;
         for endpoint in &container.endpoints {
-            let (Some(plugin), Ok(address)) = (&self.plugin, endpoint.address.parse()) else {
+            let (Some(_), Ok(address)) = (&self.plugin, endpoint.address.parse()) else {
                 continue;
             };
             let user = PairUser {
@@ -535,14 +580,10 @@ impl Reconciler {
                 address,
             };
             let names = self.containers.names(container, Some(endpoint));
-            if self
+            has_new |= self
                 .endpoints
                 .set_pair_user(&endpoint.id, user, names)
-                .await
-            {
-                plugin.remember_network(&endpoint.network).await;
-                has_new = true;
-            }
+                .await;
         }
         has_new
     }

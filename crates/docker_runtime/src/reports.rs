@@ -2,7 +2,7 @@
 
 use api::v1::containers::{self, StorageUse};
 use daemon::runtime::{ContainerReport, OwnNames};
-use docker::compose::{Listing, PROJECT_LABEL, SERVICE_LABEL, Service, Storage};
+use docker::compose::{PROJECT_LABEL, SERVICE_LABEL, Service, Storage};
 use docker::container::Container;
 use sha2::{Digest, Sha256};
 
@@ -20,6 +20,8 @@ pub(crate) fn describe(
     let mut labels = described.labels.clone();
     labels.retain(|name, _| match name.as_str() {
         PROJECT_LABEL | SERVICE_LABEL => service.is_some(),
+        // A reverse proxy then has no route to it.
+        _ if described.is_outranked => false,
         name => label_prefixes.iter().any(|prefix| name.starts_with(prefix)),
     });
 
@@ -39,23 +41,18 @@ pub(crate) fn describe(
         service: service.map(|service| service.name.clone()),
         network_owner: described.network_owner().map(str::to_owned),
         is_suspended: names.is_suspended,
+        is_crashing: false,
         how_to_attach: how_to_attach(&described.name, service),
     }
 }
 
-/// Returns the hash by which other hosts recognise a project's storage, and whether it is
-/// writable. `None` if the operator has declared the storage as shared between hosts.
-pub(crate) fn storage_use(
-    listing: &Listing,
-    project: &str,
-    storage: &Storage,
-) -> Option<StorageUse> {
+/// Returns the hash by which other hosts recognise a project's storage, and whether it is writable.
+pub(crate) fn storage_use(project: &str, storage: &Storage) -> StorageUse {
     let digest = Sha256::digest(storage.identity(project));
-
-    (!listing.is_shared(project, storage)).then(|| StorageUse {
+    StorageUse {
         hash: hex::encode(&digest[..HASH_BYTES]),
         is_writable: storage.is_writable,
-    })
+    }
 }
 
 /// Returns advice on how to attach a running Docker container to the network.

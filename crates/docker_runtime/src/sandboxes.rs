@@ -9,16 +9,18 @@
 //! ```
 
 mod installed;
+mod routes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use daemon::runtime::{ContainerId, Daemon, Endpoints, Resolver};
+use daemon::runtime::{ContainerId, ContainerView, Daemon, Endpoints, Resolver};
 use docker::container::Container;
+use docker::order::seating::Seating;
 use linux::container::libnetwork_veth::LibnetworkVeth;
 use linux::container::resolver::ResolverSockets;
 use linux::netns::{MountWatch, Netns, NetnsInode};
@@ -29,10 +31,13 @@ use platform::task::{self, Task};
 use serde::{Deserialize, Serialize};
 use tokio::net::UnixStream;
 use tokio::sync::Notify;
+use wire::Ipv4Cidr;
 
-use crate::client::Docker;
-use crate::process;
+use crate::name_order::{self, NameOrder};
+use crate::view::EngineView;
+use docker_engine::process;
 use installed::Installed;
+pub(crate) use routes::Interface;
 
 /// The name of the record with the [`Wanted`] state of each sandbox, by its path.
 const RECORD: &str = "docker_sandboxes";
@@ -49,6 +54,11 @@ struct Member {
     network: String,
     address: Ipv4Addr,
     prefix_len: u8,
+    #[serde(default)]
+    interface: Interface,
+    /// When it has joined, until a later description of the container tells the network's place in the order of names.
+    #[serde(skip)]
+    undescribed_since: Option<Instant>,
 }
 
 /// What a sandbox is to have.
@@ -63,6 +73,13 @@ struct Wanted {
     ports: BTreeMap<String, BTreeSet<u16>>,
     /// Whether the container is out of DNS for now.
     is_suspended: bool,
+    /// The names of the container's networks that have a way out, in their order. It is empty while the Engine boots.
+    network_order: Vec<String>,
+    /// Whether Weft has changed its routes.
+    is_routed: bool,
+    /// The id of the container and the search domains in its `resolv.conf`, once they are known.
+    container: Option<String>,
+    search_domains: Option<Vec<String>>,
 }
 
 impl Wanted {
@@ -83,6 +100,7 @@ impl Wanted {
 }
 
 struct Sandbox {
+    id: ContainerId,
     wanted: Wanted,
     /// A process in the sandbox, for a daemon that cannot see Docker's mounts.
     pid: Option<u32>,
@@ -106,6 +124,9 @@ enum Outcome {
 pub(crate) struct Sandboxes {
     dns: Option<Resolver>,
     endpoints: Endpoints,
+    view: Arc<EngineView>,
+    /// Its lock is taken after that of all sandboxes.
+    order: NameOrder,
     /// The sandboxes by the paths of their namespaces.
     all: Mutex<BTreeMap<String, Sandbox>>,
     /// The sockets from the previous daemon, until they are in use again.
@@ -121,15 +142,23 @@ pub(crate) struct Sandboxes {
 
 impl Sandboxes {
     /// Resumes serving the stored sandboxes, which needs no request to the Engine. The task keeps the record current.
-    pub(crate) fn start(daemon: &Daemon, docker: &Docker) -> Result<(Arc<Self>, Task), StoreError> {
+    pub(crate) fn start(
+        daemon: &Daemon,
+        view: &Arc<EngineView>,
+    ) -> Result<(Arc<Self>, Task), StoreError> {
         let stored: BTreeMap<String, Wanted> = daemon.store.get(RECORD)?.unwrap_or_default();
         let this = Arc::new(Self {
             dns: daemon.dns.clone(),
             endpoints: daemon.endpoints.clone(),
+            view: Arc::clone(view),
+            order: NameOrder::load(daemon)?,
             all: Mutex::default(),
             inherited: Mutex::new(ResolverSockets::inherited()),
             has_swept: AtomicBool::new(false),
-            engine_socket: docker.socket().map(|socket| socket.path().to_owned()),
+            engine_socket: view
+                .engine()
+                .socket()
+                .map(|socket| socket.path().to_owned()),
             engine_pid: Mutex::default(),
             last_id: AtomicU64::new(0),
             changed: Notify::new(),
@@ -156,8 +185,16 @@ impl Sandboxes {
 
         // The record is written here, so that no start of a container waits for the disk.
         let mut saved = (!has_stored).then(BTreeMap::new);
+        let mut saved_seats = self.order.seating.lock().lasting();
         loop {
             self.changed.notified().await;
+            let seats = self.order.seating.lock().lasting();
+            if saved_seats != seats {
+                saved_seats = seats.clone();
+                let store = Arc::clone(&store);
+                task::run_blocking(move || store.put_eventually(name_order::RECORD, &seats)).await;
+            }
+
             let wanted = self.wanted();
             if saved.as_ref() != Some(&wanted) {
                 saved = Some(wanted.clone());
@@ -184,7 +221,8 @@ impl Sandboxes {
         ports: Vec<(String, u16)>,
     ) -> Result<(), String> {
         let member = self.member(endpoint, network).await;
-        let member = member.ok_or("the container's interface is gone")?;
+        let mut member = member.ok_or("the container's interface is gone")?;
+        member.undescribed_since = self.view.answers().await.then(clock::now);
         self.change(&path, |sandbox| sandbox.wanted.add(vec![member], ports));
         let engine_pid = self.find_engine().await;
         *self.engine_pid.lock() = engine_pid;
@@ -194,21 +232,23 @@ impl Sandboxes {
         applied.map_err(|error| format!("{error:#}"))
     }
 
-    /// Forgets an endpoint. With a sandbox's last one, Docker's resolver answers there again.
+    fn path_of(&self, endpoint: &str) -> Option<String> {
+        let all = self.all.lock();
+        let found = all.iter().find(|(_, sandbox)| sandbox.wanted.has(endpoint));
+        found.map(|(path, _)| path.clone())
+    }
+
+    /// Forgets an endpoint. With a sandbox's last one, Docker's resolver answers there again, and Docker's route returns.
     pub(crate) async fn leave(self: &Arc<Self>, endpoint: &str) {
-        let path = self
-            .all
-            .lock()
-            .iter()
-            .find(|(_, sandbox)| sandbox.wanted.has(endpoint))
-            .map(|(path, _)| path.clone());
-        let Some(path) = path else {
+        let Some(path) = self.path_of(endpoint) else {
             return;
         };
-        self.remove_members(&path, &[endpoint.to_owned()]);
-
-        let this = Arc::clone(self);
-        report(task::run_blocking(move || this.apply(&path)).await);
+        let (this, endpoint) = (Arc::clone(self), endpoint.to_owned());
+        task::run_blocking(move || {
+            this.remove_members(&path, &[endpoint]);
+            report(this.apply(&path));
+        })
+        .await;
     }
 
     /// Corrects a sandbox by the description of its running container. `networks` has the names of its named networks,
@@ -245,6 +285,7 @@ impl Sandboxes {
         self.change(&path, |sandbox| {
             sandbox.wanted.add(members, ports);
             sandbox.wanted.is_suspended = is_suspended;
+            sandbox.wanted.container = Some(container.id.clone());
             sandbox.pid = pid;
         });
 
@@ -255,6 +296,98 @@ impl Sandboxes {
             report(this.apply(&path));
         })
         .await;
+    }
+
+    /// Takes the order of a container's names from a description that was requested at `asked`. It need not be running.
+    pub(crate) async fn describe(&self, container: &Container, asked: Instant) {
+        let seats = name_order::seats(&self.view, container).await;
+        let path = &container.sandbox_path;
+        let lacks_domains = |sandbox: &Sandbox| sandbox.wanted.search_domains.is_none();
+        let mut domains = None;
+        if self.all.lock().get(path).is_some_and(lacks_domains) {
+            domains = name_order::search_domains(container).await;
+        }
+
+        if self
+            .order
+            .seating
+            .lock()
+            .describe(&container.id, seats, asked)
+        {
+            self.order.publish_local_names();
+            self.changed.notify_one();
+        }
+        if let Some(sandbox) = self.all.lock().get_mut(path) {
+            let wanted = &mut sandbox.wanted;
+            wanted.container = Some(container.id.clone());
+            wanted.search_domains = wanted.search_domains.take().or(domains);
+            for member in &mut wanted.members {
+                member.undescribed_since.take_if(|since| *since <= asked);
+            }
+            self.publish(sandbox);
+        }
+    }
+
+    /// Applies news about one container's networks, or about those of all.
+    pub(crate) fn reseat(&self, container: Option<&str>, change: impl FnOnce(&mut Seating)) {
+        change(&mut self.order.seating.lock());
+        self.order.publish_local_names();
+        self.changed.notify_one();
+        for sandbox in self.all.lock().values() {
+            if container.is_none() || sandbox.wanted.container.as_deref() == container {
+                self.publish(sandbox);
+            }
+        }
+    }
+
+    /// Stops waiting for descriptions, because the Engine has ended.
+    pub(crate) fn expect_boot(&self) {
+        for member in self
+            .all
+            .lock()
+            .values_mut()
+            .flat_map(|sandbox| &mut sandbox.wanted.members)
+        {
+            member.undescribed_since = None;
+        }
+        self.reseat(None, Seating::expect_boot);
+    }
+
+    fn dns_view(&self, wanted: &Wanted) -> ContainerView {
+        let members = wanted.members.iter();
+        let named = members.clone().filter_map(|member| {
+            Some((
+                member.network.as_str(),
+                Ipv4Cidr::new(member.address, member.prefix_len)?,
+            ))
+        });
+        let is_outdated = members
+            .clone()
+            .any(|member| member.undescribed_since.is_some());
+        ContainerView {
+            scope: self
+                .order
+                .scope(wanted.container.as_deref(), named.collect(), is_outdated),
+            search_domains: wanted.search_domains.clone(),
+            addresses: members.map(|member| member.address).collect(),
+            is_suspended: wanted.is_suspended,
+        }
+    }
+
+    /// Passes what is known of a sandbox to the DNS server. The lock of all sandboxes keeps these updates in order.
+    fn publish(&self, sandbox: &Sandbox) {
+        if let Some(dns) = &self.dns {
+            dns.update_container(sandbox.id, self.dns_view(&sandbox.wanted));
+        }
+    }
+
+    /// Finds the container of a sandbox that starts while the Engine boots, if a stored order is meant for it. Blocks.
+    fn recognise(&self, netns: &Netns, wanted: &Wanted) -> Option<String> {
+        let is_unknown =
+            |member: &&Member| wanted.container.is_none() && member.undescribed_since.is_none();
+        let member = wanted.members.last().filter(is_unknown)?;
+        let candidates = self.order.seating.lock().with_order_on(&member.network);
+        process::container_in(netns, &candidates)
     }
 
     /// Examines the sandboxes that Docker has not shown since the last call. Their sockets would keep the namespace of a
@@ -310,6 +443,8 @@ impl Sandboxes {
             network,
             address: cidr.address(),
             prefix_len: cidr.prefix_len(),
+            interface: Interface::default(),
+            undescribed_since: None,
         })
     }
 
@@ -319,6 +454,7 @@ impl Sandboxes {
         let sandbox = all.entry(path.to_owned()).or_insert_with(|| {
             let id = ContainerId(self.last_id.fetch_add(1, Ordering::Relaxed));
             Sandbox {
+                id,
                 wanted: Wanted::default(),
                 pid: None,
                 is_current: false,
@@ -331,11 +467,19 @@ impl Sandboxes {
         self.changed.notify_one();
     }
 
+    /// Forgets endpoints, and gives their route to the next network. Blocks.
     fn remove_members(&self, path: &str, endpoints: &[String]) {
         self.change(path, |sandbox| {
-            let members = &mut sandbox.wanted.members;
-            members.retain(|member| !endpoints.contains(&member.endpoint));
+            let Wanted {
+                members,
+                network_order,
+                ..
+            } = &mut sandbox.wanted;
+            for member in members.extract_if(.., |member| endpoints.contains(&member.endpoint)) {
+                network_order.retain(|name| *name != member.network);
+            }
         });
+        self.route(path);
     }
 
     /// Forgets the endpoints whose veth pairs do not exist any more. Blocks.
@@ -401,7 +545,7 @@ impl Sandboxes {
             .get(path)
             .filter(|sandbox| Arc::ptr_eq(&sandbox.installed, &shared))
             .map(|sandbox| (sandbox.wanted.clone(), sandbox.pid));
-        let Some((wanted, pid)) = current else {
+        let Some((mut wanted, pid)) = current else {
             return Ok(Outcome::Done);
         };
 
@@ -413,13 +557,20 @@ impl Sandboxes {
             None => installed.remove(None).map(|()| Outcome::Absent),
             Some(netns) => {
                 let inherited = self.inherited.lock().remove(&netns.identity());
+                if let Some(id) = self.recognise(&netns, &wanted) {
+                    wanted.container = Some(id.clone());
+                    self.change(path, |sandbox| sandbox.wanted.container = Some(id));
+                }
                 installed
-                    .update(&netns, &wanted, inherited)
+                    .update(&netns, &wanted, self.dns_view(&wanted), inherited)
                     .map(|()| Outcome::Done)
             }
         };
 
         let mut all = self.all.lock();
+        if let Some(sandbox) = all.get(path) {
+            self.publish(sandbox);
+        }
         if let Some(sandbox) = all.get_mut(path).filter(|sandbox| sandbox.wanted == wanted) {
             sandbox.is_current = matches!(outcome, Ok(Outcome::Done));
             if wanted.members.is_empty() {

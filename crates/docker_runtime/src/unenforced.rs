@@ -12,10 +12,11 @@ use policy::containers::{is_meant_as_key, resembles_rule_list};
 use report::health::{Condition, Kind};
 use wire::quote::printable;
 
-use crate::client::{Docker, DockerError};
 use crate::health_conditions::{ContainerCondition, Troubles};
-use crate::labels::find_image;
 use crate::libnetwork::{Plugin, select_endpoint_keys};
+use crate::view::EngineView;
+use docker_engine::client::DockerError;
+use docker_engine::labels::find_image;
 
 /// The conditions that this module reports.
 const KINDS: [Kind; 4] = [
@@ -27,7 +28,7 @@ const KINDS: [Kind; 4] = [
 
 /// Checks running containers.
 pub(crate) struct LateCheck {
-    docker: Docker,
+    view: Arc<EngineView>,
     plugin: Option<Arc<Plugin>>,
     troubles: Arc<Troubles>,
     /// When this daemon started. A container that ran before is only reported, so that an upgrade stops none.
@@ -61,12 +62,12 @@ fn is_rule_list(name: &str) -> bool {
 
 impl LateCheck {
     pub(crate) fn new(
-        docker: Docker,
+        view: Arc<EngineView>,
         plugin: Option<Arc<Plugin>>,
         troubles: Arc<Troubles>,
     ) -> Self {
         Self {
-            docker,
+            view,
             plugin,
             troubles,
             since: clock::timestamp(clock::unix_time()),
@@ -95,7 +96,7 @@ impl LateCheck {
         let condition = Condition::new(fault.kind, evidence).about(&name);
 
         if is_stopped {
-            self.docker.kill(&container.id).await?;
+            self.view.engine().kill(&container.id).await?;
             // The condition of a container with `--rm` ends before anybody has seen it.
             tracing::warn!("{condition}");
         }
@@ -123,7 +124,7 @@ impl LateCheck {
             && self.has_names(container).await?
         {
             let what = format!("has the label {HEALTH_LABEL}, but no health check");
-            let image = find_image(&self.docker, &container.image).await?;
+            let image = find_image(self.view.engine(), &container.image).await?;
             return Ok(Some(Fault {
                 is_only_reported: image.label(HEALTH_LABEL).is_some(),
                 ..Fault::new(Kind::HealthCheckMissing, what)
@@ -201,7 +202,7 @@ impl LateCheck {
 
         for endpoint in endpoints {
             if !self.is_own_network(&endpoint.network).await?
-                && self.docker.network(&endpoint.network).await?.driver != "bridge"
+                && self.view.network(&endpoint.network).await?.driver != "bridge"
             {
                 let name = printable(&endpoint.network_name);
                 let what = format!("has egress rules, and the network {name} leads past them");
@@ -225,7 +226,7 @@ impl LateCheck {
             return Ok(None);
         };
 
-        let image = find_image(&self.docker, &container.image).await?;
+        let image = find_image(self.view.engine(), &container.image).await?;
         let own = rules
             .iter()
             .find(|(name, value)| image.label(name) != Some(value));
@@ -248,9 +249,6 @@ impl LateCheck {
     }
 
     async fn is_own_network(&self, network: &str) -> Result<bool, DockerError> {
-        match &self.plugin {
-            Some(plugin) => plugin.is_own_network(network).await,
-            None => Ok(false),
-        }
+        Ok(self.view.network(network).await?.is_own)
     }
 }

@@ -272,6 +272,9 @@ impl Entry {
     }
 }
 
+/// What the name of a WireGuard client's endpoint begins with.
+pub const CLIENT_PREFIX: &str = "client:";
+
 /// Names a container by its id, and a bare namespace as the user gave it.
 pub fn display_name(tag: &IfaliasTag) -> String {
     if tag.id().runtime().is_some() {
@@ -280,7 +283,7 @@ pub fn display_name(tag: &IfaliasTag) -> String {
     let called = tag.called();
     let directories = ["/run/netns/", "/var/run/netns/"];
     let name = directories.iter().find_map(|dir| called.strip_prefix(dir));
-    if called.starts_with("pid:") {
+    if called.starts_with("pid:") || called.starts_with(CLIENT_PREFIX) {
         called.to_owned()
     } else {
         format!("netns:{}", name.unwrap_or(called))

@@ -52,6 +52,9 @@ pub enum NamespaceId {
     },
 }
 
+/// What the name of a WireGuard client's interface begins with.
+pub const CLIENT_INTERFACE: &str = "weftclient";
+
 /// Weave Net's id for the owner of the bridge's addresses.
 const BRIDGE: &str = "weave:expose";
 /// Weave Net's id for an anonymous owner.
@@ -111,6 +114,11 @@ impl EndpointId {
             self,
             Self::Namespace(_) | Self::Interface(..) | Self::Named(_) | Self::Managed(_)
         )
+    }
+
+    /// Returns whether it is a WireGuard client. Those of one host share a namespace, but are strangers to each other.
+    pub fn is_client(&self) -> bool {
+        matches!(self, Self::Interface(_, name) if name.starts_with(CLIENT_INTERFACE))
     }
 
     /// Returns the runtime that owns this endpoint. No other may report on its liveness.

@@ -40,9 +40,10 @@ pub use claims::{Claims, InUse, believable};
 pub use desired::{BRIDGE_LINK_PREFIX, BRIDGE_PORT_PREFIXES, Bridge, Desired, DesiredInterface};
 pub use difference::differences;
 pub use endpoint_entry::{
-    Admission, Assignment, Entry, PairUser, Placement, Pod, Port, VethPeer, display_name,
+    Admission, Assignment, CLIENT_PREFIX, Entry, PairUser, Placement, Pod, Port, VethPeer,
+    display_name,
 };
-pub use endpoint_id::{DEFAULT_INTERFACE, EndpointId, NamespaceId};
+pub use endpoint_id::{CLIENT_INTERFACE, DEFAULT_INTERFACE, EndpointId, NamespaceId};
 pub use endpoint_table::{Allocation, EndpointTable, EntryChange, TableEvent};
 pub use ifalias::IfaliasTag;
 pub use liveness::{Liveness, LivenessEvent};

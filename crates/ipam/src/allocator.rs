@@ -19,6 +19,7 @@ mod foreign_rings;
 mod gossip;
 mod holdings;
 mod objections;
+mod outside;
 mod ranges;
 mod reclaim;
 mod remote_use;

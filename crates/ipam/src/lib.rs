@@ -10,6 +10,7 @@ pub mod address;
 mod allocator;
 mod config;
 mod container;
+pub mod network;
 mod output;
 pub mod paxos;
 pub mod refusal;
@@ -18,6 +19,7 @@ pub mod ring;
 pub mod rows;
 pub mod snapshot;
 pub mod space;
+mod stand_in;
 pub mod status;
 mod tenant;
 

@@ -26,6 +26,9 @@ pub struct Ticket(pub u64);
 pub enum WaitPolicy {
     /// Answered within [`PATIENCE`].
     Short,
+    /// Like `Short`, and also served from this peer's own ranges while the state cannot be written. A restart then forgets the
+    /// address, so the caller must find it on its interface, and [`Keep`] it before anything is allocated or donated.
+    ShortEvenUnsaved,
     /// Kept until it can be served or is cancelled.
     Forever,
 }

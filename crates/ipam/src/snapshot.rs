@@ -13,6 +13,7 @@ use wire::{Ipv4Cidr, PeerName, Range};
 use crate::address::{Subnet, merge_ranges};
 use crate::refusal::Peer;
 use crate::ring::Ring;
+use crate::stand_in;
 use crate::status::{
     ContestStatus, DisplacedStatus, ElectionStatus, EntryStatus, IpamStatus, OwnerStatus, Phase,
 };
@@ -98,10 +99,26 @@ impl Shares {
         self.ring.entries().iter().map(|entry| entry.peer).collect()
     }
 
-    /// Returns the pieces of a subnet, each with the peer that owns it.
+    /// Returns the pieces of a subnet, each with the peer that owns it, or that owns its stand-ins.
     pub fn pieces_of(&self, subnet: Subnet) -> impl Iterator<Item = (Range, PeerName)> {
-        let segments = self.ring.segments();
-        segments.filter_map(move |(range, peer)| Some((range.intersection(subnet.range())?, peer)))
+        let universe = self.ring.universe();
+        let is_outside = stand_in::is_possible(subnet, universe);
+        let in_ring = match is_outside {
+            true => stand_in::of_all(subnet.range(), universe),
+            false => [subnet.range(), Range::new(0, 0)],
+        };
+
+        let pieces = in_ring.into_iter().flat_map(|wanted| {
+            let segments = self.ring.segments();
+            segments.filter_map(move |(range, peer)| Some((range.intersection(wanted)?, peer)))
+        });
+        pieces.filter_map(move |(piece, peer)| {
+            let start = match is_outside {
+                true => stand_in::address_in(subnet, piece.start, universe)?,
+                false => piece.start,
+            };
+            Some((Range::new(start, start + piece.size()), peer))
+        })
     }
 
     /// Returns the ranges that a peer owns, merged.

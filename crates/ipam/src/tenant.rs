@@ -93,8 +93,8 @@ pub enum Remember {
     Nothing(Ipv4Addr),
     /// These subnets have a part for fixed addresses. They replace the earlier ones, and are not stored.
     SetAside(Vec<DividedSubnet>),
-    /// These subnets belong to named networks, so only a request inside one gets its addresses. They replace the earlier ones,
-    /// and are not stored.
+    /// These subnets belong to named networks, so only a request inside one gets its addresses. One outside the range gets
+    /// stand-ins. They replace the earlier ones, and are not stored.
     Networks(Vec<Range>),
 }
 

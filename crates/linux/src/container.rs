@@ -3,6 +3,9 @@
 pub mod attach;
 pub mod attach_config;
 pub mod attachments;
+pub mod client_hub;
+pub mod default_route;
+pub mod inside_end;
 pub mod libnetwork_veth;
 pub(crate) mod namespace_id;
 pub mod namespace_watch;
@@ -11,3 +14,4 @@ pub mod port_monitor;
 pub mod published;
 pub mod resolver;
 pub mod sandbox_reconcile;
+pub mod way_back;

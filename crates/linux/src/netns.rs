@@ -146,6 +146,20 @@ impl Netns {
         Self::at_known(path, path.display().to_string())
     }
 
+    /// Creates a namespace, which lasts while it is open or has a socket.
+    pub fn create() -> Result<Self, NetnsError> {
+        run_in(&Self::current()?, || {
+            // SAFETY: only the network namespace of this thread changes, and the thread ends here.
+            if unsafe { libc::unshare(libc::CLONE_NEWNET) } != 0 {
+                return Err(NetnsError::unusable(
+                    "to be created",
+                    io::Error::last_os_error(),
+                ));
+            }
+            Self::current()
+        })?
+    }
+
     /// Opens a namespace that a user names: by an absolute path, or else by a name as in `ip netns`.
     pub fn open(text: &str) -> Result<Self, NetnsError> {
         if text.starts_with('/') {

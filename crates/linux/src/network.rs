@@ -6,3 +6,4 @@ pub mod bridge_link;
 pub mod expose;
 pub mod forwarding;
 pub mod overlap;
+pub mod subnet_routes;

@@ -2,9 +2,11 @@
 //!
 //! `docs/protocol/cli-api.md` sections 9 and 10. It continues after errors, and is idempotent.
 
+use std::collections::BTreeSet;
+
 use crate::container::attachments::find_attachments;
-use crate::container::resolver;
 use crate::container::sandbox_reconcile::remove_multicast_filter;
+use crate::container::{default_route, resolver, way_back};
 use crate::datapath::ipsec::{self, IpsecError};
 use crate::datapath::wireguard::{self, WireguardError};
 use crate::firewall::{self, FirewallError};
@@ -14,6 +16,7 @@ use crate::netfilter::tables::{self, Role};
 use crate::netlink::{LinkError, Netlink};
 use crate::netns::run_in;
 use crate::network::forwarding::{Family, Scope};
+use crate::network::subnet_routes;
 use crate::weave::{self, WeaveError};
 
 /// A part of the kernel state that [`reset`] could not remove.
@@ -59,6 +62,12 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
             if let Err(error) = resolver::remove_table() {
                 tracing::warn!(%error, "cannot return a container's DNS queries to Docker");
             }
+            if let Err(error) = default_route::remove() {
+                tracing::warn!(%error, "cannot return a container's default route to Docker");
+            }
+            if let Err(error) = way_back::remove() {
+                tracing::warn!(%error, "cannot remove a container's rules for published ports");
+            }
         });
         if let Err(error) = inside {
             tracing::debug!(%error, "container gone before its rules were removed");
@@ -88,6 +97,8 @@ pub fn reset(bridge: &str, own_links: &[&str]) -> Vec<ResetError> {
             note(ResetError::Forwarding(family.sysctl(), error));
         }
     }
+
+    subnet_routes::reserve(&BTreeSet::new()).unwrap_or_else(|error| note(error.into()));
 
     // Each guard has been removed with its tunnel, or must stay.
     for table in tables::all().filter(|table| table.role != Role::Guard) {

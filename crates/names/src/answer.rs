@@ -4,6 +4,8 @@
 //! forwarded by [`upstream`](crate::upstream).
 
 mod networks;
+mod search;
+mod withheld;
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
@@ -11,7 +13,6 @@ use rand::SeedableRng;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 
-use crate::choice::Choice;
 use crate::key::{Labels, NameKey};
 use crate::message::{
     DATAGRAM_BYTES_MAX, Query, QueryError, QueryType, Reply, ResponseCode, Transport, ZoneName,
@@ -19,6 +20,8 @@ use crate::message::{
 };
 use crate::zone::{Replica, Zone, ZoneLookup, is_octet, reverse_address, reverse_ipv6_address};
 use crate::{Hostname, Network};
+use search::is_choice_of_ours;
+pub use withheld::withheld_names;
 
 /// The smallest size of an A record in bytes: a compressed name, type, class, TTL, length and address.
 const ADDRESS_BYTES: usize = 16;
@@ -84,7 +87,7 @@ pub enum QueryAction<'a> {
 }
 
 /// How a client's query is resolved if its name lacks our domain.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub enum Scope {
     /// A single-label name is looked up in our domain.
     #[default]
@@ -98,6 +101,11 @@ pub enum Scope {
         /// Whether the client may look up outside names.
         forwards: bool,
     },
+    /// The client is on these networks, but their order, its links and its local networks are not known yet. A query
+    /// waits if its response may depend on them.
+    Unordered(Vec<Network>),
+    /// Like `Networks` with outside names, but the rest of our domain does not exist even under its full names. The client has no IPv6.
+    Confined(Vec<Network>),
 }
 
 impl Scope {
@@ -105,7 +113,7 @@ impl Scope {
     const fn forwards(&self) -> bool {
         match self {
             Self::Networks { forwards, .. } => *forwards,
-            Self::Domain | Self::Unknown => true,
+            Self::Domain | Self::Unknown | Self::Unordered(_) | Self::Confined(_) => true,
         }
     }
 }
@@ -189,7 +197,10 @@ impl Responder {
             Transport::Datagram => query.response_limit(transport).min(DATAGRAM_BYTES_MAX),
             Transport::Stream => query.response_limit(transport),
         };
-        if let Scope::Networks { networks, .. } = scope {
+        if let Scope::Networks { networks, .. }
+        | Scope::Unordered(networks)
+        | Scope::Confined(networks) = scope
+        {
             return self.answer_in_networks(scope, networks, zone, (&query, message), limit);
         }
         let key = query.key();
@@ -396,14 +407,6 @@ impl Responder {
     }
 }
 
-/// Returns whether a name without our domain is one of our names behind `one`, `near` or `all`, such as `one.app`, and so
-/// must not be forwarded. `one.com` is a public domain, unless a container is or was called `com`. `below` is the name's
-/// key in the zone.
-fn is_choice_of_ours(zone: &Zone, key: &[u8], below: &[u8]) -> bool {
-    zone.knows_choice(below)
-        || Choice::precedes_single_label(key) && (zone.knows(below) || zone.may_arrive(below))
-}
-
 /// Returns up to `count_max` of the addresses in uniformly random order.
 fn shuffle<'a, A>(
     addresses: impl Iterator<Item = A>,
@@ -419,5 +422,7 @@ fn shuffle<'a, A>(
     shuffled.partial_shuffle(rng, count_max).0
 }
 
+#[cfg(test)]
+mod order_tests;
 #[cfg(test)]
 mod tests;

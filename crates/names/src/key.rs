@@ -36,11 +36,13 @@ impl NameKey {
         Self::from_labels(labels.map(str::as_bytes))
     }
 
-    /// Returns the key with the labels of another key at its root, unless that is too long.
-    pub(crate) fn under(&self, parent: &[u8]) -> Option<Self> {
-        let start = self.start.checked_sub(parent.len())?;
-        let mut bytes = self.bytes;
-        bytes[start..self.start].copy_from_slice(parent);
+    /// Returns the key of the name `below` in the domain `parent`, unless that is too long. Both are keys.
+    pub(crate) fn joined(parent: &[u8], below: &[u8]) -> Option<Self> {
+        let start = BYTES_MAX.checked_sub(parent.len() + below.len())?;
+        let mut bytes = [0; BYTES_MAX];
+        let (root, rest) = bytes[start..].split_at_mut(parent.len());
+        root.copy_from_slice(parent);
+        rest.copy_from_slice(below);
         Some(Self { bytes, start })
     }
 
@@ -48,6 +50,11 @@ impl NameKey {
     pub(crate) fn as_bytes(&self) -> &[u8] {
         &self.bytes[self.start..]
     }
+}
+
+/// Returns the bytes of the key of a dotted name.
+pub(crate) fn boxed_key(name: &str) -> Box<[u8]> {
+    NameKey::from_text(name).as_bytes().into()
 }
 
 /// An iterator over the labels of a key, from the root down.

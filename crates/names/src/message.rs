@@ -63,6 +63,8 @@ pub(crate) enum QueryType {
     A,
     /// AAAA: the IPv6 addresses of a name.
     Aaaa,
+    /// MX: the mail servers of a name.
+    Mx,
     /// PTR: the name of an address.
     Ptr,
     /// SOA: the start of authority of a zone.
@@ -168,6 +170,7 @@ impl<'a> Query<'a> {
         match self.question.qtype() {
             Rtype::A => QueryType::A,
             Rtype::AAAA => QueryType::Aaaa,
+            Rtype::MX => QueryType::Mx,
             Rtype::PTR => QueryType::Ptr,
             Rtype::SOA => QueryType::Soa,
             Rtype::NS | Rtype::DS | Rtype::DNSKEY => QueryType::Delegation,

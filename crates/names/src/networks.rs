@@ -1,5 +1,6 @@
 //! Named networks: what a host says about its own, and which subnet a name gets (docs/internals/networks.md).
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
 use wire::{Cidr, Ipv4Cidr};
@@ -180,17 +181,31 @@ impl Surroundings<'_> {
 
     /// Returns the first candidate that nothing else has, preferably one in which this host can get an address.
     fn first_unused(&self, name: &str) -> Option<Ipv4Cidr> {
-        let is_unused = |subnet: &Ipv4Cidr| {
-            let mut networks = self.present.iter().chain(&self.absent);
-            !networks.any(|network| network.name != name && network.overlaps(*subnet))
+        let mut available = self
+            .unused(name)
+            .filter(|subnet| (self.is_available)(*subnet));
+        available.next().or_else(|| self.unused(name).next())
+    }
+
+    /// Returns the candidates of a name that nothing else has.
+    pub fn unused(&self, name: &str) -> impl Iterator<Item = Ipv4Cidr> {
+        let others = self.present.iter().chain(&self.absent);
+        let others = others.filter(|network| network.name != name);
+        // Most networks have a candidate as their subnet, and are found without a search.
+        let size = candidates(name, self.range)
+            .next()
+            .map(|subnet| subnet.prefix_len());
+        let (taken, odd): (BTreeSet<_>, BTreeSet<_>) = others
+            .map(|network| network.subnet)
+            .partition(|subnet| Some(subnet.prefix_len()) == size);
+
+        candidates(name, self.range).filter(move |subnet| {
+            let overlaps = |other: &Ipv4Cidr| Cidr::from(*other).overlaps(&(*subnet).into());
+            !taken.contains(subnet)
+                && !odd.iter().any(overlaps)
                 && !(self.is_needed_otherwise)(*subnet)
                 && !(self.is_in_use)(*subnet)
-        };
-        let all = || candidates(name, self.range);
-        all()
-            .filter(|subnet| (self.is_available)(*subnet))
-            .find(is_unused)
-            .or_else(|| all().find(is_unused))
+        })
     }
 }
 

@@ -1,10 +1,11 @@
 //! Named networks in DNS. A container on one has the names `NAME.NETWORK.DOMAIN` (docs/internals/dns.md#networks).
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use wire::{Cidr, Ipv4Cidr};
 
-use crate::key::NameKey;
+use crate::key::boxed_key;
 use crate::zone::Zone;
 
 /// The longest label, in characters (RFC 1035, 2.3.4).
@@ -16,36 +17,59 @@ const SUFFIX_CHARS_MAX: usize = 100;
 ///
 /// Its suffix may also be that of a Compose project, or of a network whose name differs only in case. Only the addresses
 /// in its subnets therefore count as its own.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct Network {
-    /// The suffix in [`NameKey`] form.
+    /// The suffix in [`NameKey`](crate::key::NameKey) form.
     key: Box<[u8]>,
     /// A [project](Self::of_project) and the [shared network](Self::shared) have none.
     subnet: Option<Ipv4Cidr>,
+    /// The runtime's id of a [local](Self::local) network.
+    local_id: Option<Box<str>>,
+    /// The targets of the client's links in this network, by their aliases. Both are keys.
+    links: BTreeMap<Box<[u8]>, Box<[u8]>>,
 }
 
 impl Network {
     /// Creates the network that its runtime calls `name`.
     pub fn new(name: &str, subnet: Ipv4Cidr) -> Self {
         Self {
-            key: NameKey::from_text(&Self::suffix(name)).as_bytes().into(),
+            key: boxed_key(&Self::suffix(name)),
             subnet: Cidr::from(subnet).network().ipv4(),
+            ..Self::default()
+        }
+    }
+
+    /// Creates a network of another driver, whose names the runtime resolves. The zone has them under this id.
+    pub fn local(name: &str, id: &str) -> Self {
+        Self {
+            key: boxed_key(name),
+            local_id: Some(id.into()),
+            ..Self::default()
         }
     }
 
     /// Creates a network that stands for a Compose project on the shared network, whose containers may have any address.
     pub fn of_project(name: &str) -> Self {
         Self {
-            key: NameKey::from_text(name).as_bytes().into(),
-            subnet: None,
+            key: boxed_key(name),
+            ..Self::default()
         }
     }
 
     /// Creates a network that stands for the names directly in the domain.
     pub fn shared() -> Self {
+        Self::default()
+    }
+
+    /// Adds the client's links in this network: the name of each target, by its alias.
+    #[must_use]
+    pub fn with_links(self, links: &BTreeMap<String, String>) -> Self {
+        let links = links
+            .iter()
+            .map(|(alias, target)| (boxed_key(alias), boxed_key(target)));
         Self {
-            key: Box::default(),
-            subnet: None,
+            links: links.collect(),
+            ..self
         }
     }
 
@@ -69,6 +93,19 @@ impl Network {
 
     pub(crate) fn key(&self) -> &[u8] {
         &self.key
+    }
+
+    pub(crate) fn local_id(&self) -> Option<&str> {
+        self.local_id.as_deref()
+    }
+
+    pub(crate) const fn links(&self) -> &BTreeMap<Box<[u8]>, Box<[u8]>> {
+        &self.links
+    }
+
+    /// Returns whether it is a named network, rather than a local one, a project or the shared one.
+    pub(crate) const fn is_named(&self) -> bool {
+        self.subnet.is_some()
     }
 
     pub(crate) fn contains(&self, zone: &Zone, address: Ipv4Addr) -> bool {

@@ -5,6 +5,7 @@
 //! it, in which case it exists without addresses (an empty non-terminal, RFC 8020).
 
 mod history;
+mod local;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -21,8 +22,9 @@ use crate::rank::{Rank, select_best};
 use crate::{AddressRecord, Hostname, Outlook, Recall, ZoneChange};
 use history::FormerNames;
 pub use history::LastSeen;
+pub use local::{LocalNames, LocalNetworks};
 
-/// The other subnets of each named network that has several, by each of its subnets.
+/// The subnets of all named networks, each with the other subnets of its network if this host has that.
 pub type Parts = BTreeMap<Ipv4Cidr, BTreeSet<Ipv4Cidr>>;
 
 /// The address records of one domain, and the reverse mapping from addresses to names.
@@ -52,6 +54,7 @@ pub struct Zone {
     remembered: BTreeMap<PeerName, BTreeSet<Arc<[u8]>>>,
     outlook: Outlook,
     parts: Parts,
+    local: LocalNetworks,
     us: PeerName,
     /// Whether this host's own names are still being registered.
     is_starting: bool,
@@ -130,6 +133,7 @@ impl Zone {
             remembered: BTreeMap::new(),
             outlook: Outlook::default(),
             parts: Parts::new(),
+            local: LocalNetworks::new(),
             us: PeerName::UNKNOWN,
             is_starting: false,
         }
@@ -158,10 +162,21 @@ impl Zone {
         self.parts = parts;
     }
 
+    /// Returns whether an address is in any named network.
+    pub(crate) fn is_in_some_network(&self, address: Ipv4Addr) -> bool {
+        let contains = |subnet: &Ipv4Cidr| Cidr::from(*subnet).contains(address.into());
+        self.parts.keys().any(contains)
+    }
+
     /// Returns whether an address is in the named network that has this subnet.
     pub(crate) fn is_in_network(&self, subnet: Ipv4Cidr, address: Ipv4Addr) -> bool {
         let contains = |subnet: &Ipv4Cidr| Cidr::from(*subnet).contains(address.into());
         contains(&subnet) || self.parts.get(&subnet).into_iter().flatten().any(contains)
+    }
+
+    /// Returns whether all names have arrived that this host waits for after its start.
+    pub const fn is_complete(&self) -> bool {
+        !self.is_starting && !self.outlook.is_arrival_near && !self.outlook.is_syncing
     }
 
     /// Returns whether a name that is not in the zone may still arrive, so that a query for it should wait.
@@ -369,6 +384,29 @@ impl Zone {
         select_best(ranked, best);
     }
 
+    /// Returns the addresses that a client gets for a name, each with its host.
+    pub fn serving(&self, name: &Hostname) -> BTreeMap<Ipv4Addr, PeerName> {
+        let key = NameKey::from_text(name.folded());
+        let mut best = Vec::new();
+        if let Some(below) = self.below_domain(key.as_bytes())
+            && let ZoneLookup::Addresses(all) = self.find(below)
+        {
+            self.select(all.iter(), false, &mut best);
+        }
+        BTreeMap::from_iter(best.iter().map(|replica| (replica.address, replica.origin)))
+    }
+
+    /// Returns the addresses in a subnet that have a name, each once for every name.
+    pub fn named_in(&self, subnet: Ipv4Cidr) -> impl Iterator<Item = Ipv4Addr> {
+        let first = NameOfAddress {
+            address: subnet.address(),
+            is_external: false,
+            hostname: None,
+        };
+        let addresses = self.names.range(first..).map(|(name, _)| name.address);
+        addresses.take_while(move |address| Cidr::from(subnet).contains((*address).into()))
+    }
+
     /// Rates how likely an address is to serve a client. `is_near` says that the client prefers this host.
     fn rank(&self, replica: Replica, is_near: bool) -> Rank {
         if replica.is_remembered {
@@ -406,6 +444,18 @@ impl Zone {
         } else {
             ZoneLookup::NxDomain
         }
+    }
+
+    /// Returns the names below a name, without that. All are keys without the domain.
+    pub(crate) fn names_below<'a>(&'a self, parent: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
+        let after = (Bound::Excluded(parent), Bound::Unbounded);
+        let following = self.order.range::<[u8], _>(after);
+        following.map_while(move |name| name.strip_prefix(parent))
+    }
+
+    /// Returns whether a replica runs on this host.
+    pub(crate) fn is_here(&self, replica: &Replica) -> bool {
+        replica.origin == self.us
     }
 
     /// Returns the reverse name of an address: the one that its owner has marked, or else the alphabetically first.

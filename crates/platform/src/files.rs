@@ -61,6 +61,13 @@ pub fn replace(path: &Path, bytes: &[u8], mode: u32) -> anyhow::Result<()> {
     write().with_context(|| format!("writing {}", path.display()))
 }
 
+/// Like [`replace`], for a file that all users must be able to read, whatever the umask.
+pub fn publish(path: &Path, bytes: &[u8]) -> anyhow::Result<()> {
+    replace(path, bytes, 0o644)?;
+    std::fs::set_permissions(path, Permissions::from_mode(0o644))
+        .with_context(|| format!("setting the permissions of {}", path.display()))
+}
+
 /// Fails if [`replace`] could not write this file, for example on a read-only file system.
 pub fn check_writable(path: &Path) -> anyhow::Result<()> {
     let target = path.canonicalize().unwrap_or_else(|_| path.to_owned());

@@ -5,7 +5,7 @@
 use std::borrow::Cow;
 
 use anyhow::bail;
-use encoding_rs::UTF_8;
+use encoding_rs::{Encoding, UTF_8, UTF_16BE, UTF_16LE};
 
 /// Returns the text without its byte order mark. The error names the first invalid line but does not show it, since it
 /// may be a secret.
@@ -27,6 +27,21 @@ pub fn decode_lossy(bytes: &[u8]) -> Cow<'_, str> {
     UTF_8.decode(bytes).0
 }
 
+/// Returns a text in the encoding of the `former` bytes of its file, with their byte order mark.
+pub fn encode_like(former: &[u8], text: &str) -> Vec<u8> {
+    let (encoding, mark_bytes) = Encoding::for_bom(former).unwrap_or((UTF_8, 0));
+    let mut bytes = former[..mark_bytes].to_vec();
+    // The library writes no UTF-16.
+    if encoding == UTF_16LE {
+        bytes.extend(text.encode_utf16().flat_map(u16::to_le_bytes));
+    } else if encoding == UTF_16BE {
+        bytes.extend(text.encode_utf16().flat_map(u16::to_be_bytes));
+    } else {
+        bytes.extend(text.as_bytes());
+    }
+    bytes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -41,6 +56,7 @@ mod tests {
         ] {
             assert_eq!(decode(bytes).unwrap(), "Zü");
             assert_eq!(decode_lossy(bytes), "Zü");
+            assert_eq!(encode_like(bytes, "Zü"), bytes);
         }
     }
 

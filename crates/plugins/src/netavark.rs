@@ -31,6 +31,8 @@ const ISOLATE: &str = "isolate";
 const SHARED_NETWORK: &str = "weave";
 /// How many characters of a container's id Podman adds to its aliases.
 const SHORT_ID_CHARS: usize = 12;
+/// The search domain of Podman's own networks. Weft's DNS server looks its names up in the client's networks.
+const PODMAN_DOMAIN: &str = "dns.podman";
 
 /// A network as Podman stores it.
 #[derive(Debug, Default, Deserialize)]
@@ -319,6 +321,11 @@ impl Setup {
         let server = dns
             .filter(|_| self.options.lists_resolver)
             .map(|dns| &dns.server);
+        // Podman changes no search domain when a container joins or leaves a network.
+        let domain = match server {
+            Some(_) if self.options.is_isolated => Some(PODMAN_DOMAIN),
+            Some(_) | None => dns.map(|dns| dns.domain.as_str()),
+        };
 
         let subnet = |address: &String| {
             let gateway = added
@@ -337,7 +344,7 @@ impl Setup {
             )
         });
         json!({
-            "dns_search_domains": Vec::from_iter(dns.map(|dns| &dns.domain)),
+            "dns_search_domains": Vec::from_iter(domain),
             "dns_server_ips": Vec::from_iter(server),
             "interfaces": Map::from_iter(interfaces),
         })

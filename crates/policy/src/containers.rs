@@ -15,6 +15,7 @@ mod names;
 mod options;
 mod published;
 mod rule;
+pub mod services;
 mod verdict;
 
 pub use compiler::{Compiled, Compiler, Member, Settings, isolation_chain};

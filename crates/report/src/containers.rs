@@ -12,11 +12,13 @@ pub fn list(hosts: &[Host]) -> String {
     let row = |host: &Host, container: &Container| {
         let addresses = Vec::from_iter(container.addresses.iter().map(ToString::to_string));
         let stopping = container.is_stopping.then(|| "stopping".to_owned());
+        let restarting = container.is_restarting.then(|| "restarting".to_owned());
         vec![
             container.name.clone(),
             host.label().to_owned(),
             addresses.join(" "),
             stopping
+                .or(restarting)
                 .or_else(|| container.health.clone())
                 .unwrap_or_default(),
         ]

@@ -6,6 +6,7 @@
 //! in it, or if it is the only step that can lose packets in the stretch where the probes vanished.
 //! A cause that was not observed is never more than a guess.
 
+pub mod access;
 pub mod addresses;
 pub mod dns;
 pub mod gateway;

@@ -4,6 +4,8 @@
 
 #![forbid(unsafe_code)]
 
+pub mod access;
+pub mod compose;
 pub mod containers;
 pub mod doctor;
 pub mod explain;

@@ -1,8 +1,10 @@
 //! The commands that ask the daemon or examine the host, and print the result.
 
+pub(crate) mod access;
 pub(crate) mod acknowledge;
 pub(crate) mod attach;
 pub(crate) mod bridges;
+pub(crate) mod clients;
 pub(crate) mod compose;
 pub(crate) mod containers;
 pub(crate) mod doctor;

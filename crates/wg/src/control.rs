@@ -40,7 +40,7 @@ impl EngineIo for HandshakeIo<'_> {
         if has_changed || !self.is_up {
             refresh_link(self.shared, &mut self.is_up, now);
         }
-        true
+        !self.shared.is_stopping.load(SeqCst)
     }
 
     fn handle_output(&mut self, output: Output, now: Now) {

@@ -14,6 +14,7 @@
 
 pub mod clock;
 mod control;
+pub mod embedded;
 pub mod engine;
 mod handshake_queue;
 mod receive;
@@ -84,13 +85,7 @@ pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error>
     let (shared, inbox) = InterfaceState::new(tuns, port).map_err(failed("descriptors"))?;
     let shared = Arc::new(shared);
 
-    threads::spawn_all(&shared).map_err(failed("threads"))?;
-    shared::spawn("wg-control", &shared, move |shared| {
-        shared
-            .engine
-            .run(&inbox, &mut control::HandshakeIo::new(shared))
-    })
-    .map_err(failed("threads"))?;
+    start_threads(&shared, inbox).map_err(failed("threads"))?;
     socket.serve(&shared).map_err(failed("threads"))?;
     if let Some(file) = std::env::var_os(NAME_FILE).filter(|file| !file.is_empty()) {
         let written = std::fs::write(Path::new(&file), format!("{name}\n"));
@@ -98,6 +93,15 @@ pub fn run(name: &str, queues: usize, ready: impl FnOnce()) -> Result<(), Error>
     }
     ready();
     wait(&signals, &links, &mut netlink, &socket, &shared).map_err(failed("waiting"))
+}
+
+/// Starts the data threads and the handshake thread.
+fn start_threads(shared: &Arc<InterfaceState>, inbox: engine::InputReceiver) -> io::Result<()> {
+    threads::spawn_all(shared)?;
+    shared::spawn("wg-control", shared, move |shared| {
+        let mut io = control::HandshakeIo::new(shared);
+        shared.engine.run(&inbox, &mut io)
+    })
 }
 
 /// Blocks until there is a reason to stop.

@@ -42,6 +42,8 @@ pub(crate) struct InterfaceState {
     pub(crate) mtu_bytes: AtomicUsize,
     /// Whether the interface was set down since the handshake thread last checked.
     pub(crate) was_set_down: AtomicBool,
+    /// Whether the threads are to end when they next wake.
+    pub(crate) is_stopping: AtomicBool,
     /// The WireGuard state machine, with the queue of the handshake thread.
     pub(crate) engine: WireguardEngine,
     /// An eventfd that is signalled when a thread has ended, which stops the interface.
@@ -70,6 +72,7 @@ impl InterfaceState {
             fwmark: AtomicUsize::new(0),
             mtu_bytes: AtomicUsize::new(MTU_BYTES as usize),
             was_set_down: AtomicBool::new(false),
+            is_stopping: AtomicBool::new(false),
             engine,
             thread_exited: event_fd()?,
             exit_error: Mutex::new(None),

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -69,6 +70,9 @@ fn run(
         // Poll these sockets until the port changes.
         let mut has_port_changed = false;
         while !has_port_changed {
+            if shared.is_stopping.load(SeqCst) {
+                return Ok(());
+            }
             let retry_timeout = Timespec {
                 tv_sec: STAGED_RETRY.as_secs().cast_signed(),
                 tv_nsec: 0,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use base64::Engine as _;
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use x25519_dalek::StaticSecret;
@@ -16,6 +17,15 @@ pub(crate) type Secret = Zeroizing<[u8; KEY_BYTES]>;
 /// A Curve25519 public key. The static one identifies a peer.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PublicKey(pub [u8; KEY_BYTES]);
+
+impl PublicKey {
+    /// Parses a key as the tools of WireGuard show it.
+    pub fn from_base64(text: &str) -> Option<Self> {
+        let mut key = [0; KEY_BYTES];
+        let length = STANDARD.decode_slice(text.trim(), &mut key).ok()?;
+        (length == KEY_BYTES).then_some(Self(key))
+    }
+}
 
 /// In Base64 (RFC 4648), as the tools of WireGuard show it.
 impl fmt::Display for PublicKey {
@@ -51,6 +61,11 @@ impl PrivateKey {
     /// Returns the matching public key.
     pub const fn public(&self) -> PublicKey {
         self.public
+    }
+
+    /// Returns the secret as a configuration file has it.
+    pub fn expose_base64(&self) -> Zeroizing<String> {
+        Zeroizing::new(Base64Display::new(&*self.expose_bytes(), &STANDARD).to_string())
     }
 
     /// Returns the secret bytes. The caller must not disclose them to anyone unauthorised.

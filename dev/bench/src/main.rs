@@ -23,7 +23,11 @@ mod ipam;
 mod ipv6;
 mod machine;
 mod meter;
+mod moving;
+mod named_networks;
 mod network_policy;
+mod parity;
+mod publish;
 mod real_hosts;
 mod report;
 mod soak;
@@ -76,6 +80,14 @@ enum Command {
     ///
     /// Includes Weave Net if WEFT_PEER_WEAVER names its `weaver` and WEFT_PEER_WAIT its `weavewait`.
     ContainerStart(Invocation<container_start::Options>),
+    /// Time to start a container on a named network beside a bridge, and CPU time with 500 idle ones
+    NamedNetworks(Invocation<named_networks::Options>),
+    /// Time to move a Compose service's volume to another host, beside rsync
+    Move(Invocation<moving::Options>),
+    /// Requests through a port of `weft publish`, and its failures in a redeploy and a power cut
+    ///
+    /// Includes nginx's `stream` proxy over wireguard-go if WEFT_PEER_WIREGUARD_GO names that.
+    Publish(Invocation<publish::Options>),
     /// Time to attach one container and many at once, beside `ip` commands
     Attach(Invocation<attach::Options>),
     /// TCP throughput over IPv6 beside IPv4
@@ -110,6 +122,10 @@ enum Command {
     ///
     /// Up to three of the hosts run Weave Net if WEFT_PEER_WEAVER names its `weaver`.
     Crowd(Invocation<crowd::Options>),
+    /// Trial: the same steps on Docker's or Podman's bridge and on Weft; programs must see the same
+    ///
+    /// WEFT_TEST_ENGINE may name a directory with another `dockerd`.
+    Parity(Invocation<parity::Options>),
     /// Trial: six peers under traffic and faults; nothing may be altered, leak or stay broken
     Soak(Invocation<soak::Options>),
     /// Trial: simulated histories of address allocation and of the mesh, from a new seed
@@ -141,6 +157,9 @@ fn main() -> ExitCode {
         Command::RealHosts(options) => options.run(),
         Command::Profile(invocation) => invocation.run(),
         Command::ContainerStart(invocation) => invocation.run(),
+        Command::NamedNetworks(invocation) => invocation.run(),
+        Command::Move(invocation) => invocation.run(),
+        Command::Publish(invocation) => invocation.run(),
         Command::Attach(invocation) => invocation.run(),
         Command::Ipv6(invocation) => invocation.run(),
         Command::Cni(invocation) => invocation.run(),
@@ -155,6 +174,7 @@ fn main() -> ExitCode {
         Command::Clusters(invocation) => invocation.run(),
         Command::Crash(invocation) => invocation.run(),
         Command::Crowd(invocation) => invocation.run(),
+        Command::Parity(invocation) => invocation.run(),
         Command::Soak(invocation) => invocation.run(),
         Command::Histories(options) => options.run(),
         Command::Guard { testbed } => guard::watch(&testbed),

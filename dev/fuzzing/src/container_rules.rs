@@ -9,6 +9,10 @@ use wire::ethernet::MacAddr;
 
 /// Rules that are accepted compile to commands in which their text has no effect, and a refusal of any message is valid.
 pub fn run(bytes: &[u8]) {
+    if let Ok(change) = serde_json::from_slice::<api::v1::access::Change>(bytes) {
+        let stored = serde_json::to_vec(&change).expect("it is serialisable");
+        assert_eq!(serde_json::from_slice(&stored).ok(), Some(change));
+    }
     if let Some(resolved) = names::screen::resolved(bytes) {
         assert_eq!(
             names::screen::queried_name(&names::screen::server_failure(bytes)),

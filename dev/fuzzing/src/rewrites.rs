@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use docker::compose::Listing;
 use docker::compose::override_file::OverrideFile;
+use docker::compose::placement::{PlacementFile, parse_assignment};
 use docker::compose::plan::{Host, Project};
 use docker::container::Container;
 use docker::directory::{Candidate, Filters, Request};
@@ -104,12 +105,22 @@ fn read_as_project(text: &str) {
         assert!(written.starts_with(file.own_settings().unwrap_or_default()));
     }
 
+    if let Ok(placement) = PlacementFile::parse(text) {
+        assert_eq!(PlacementFile::parse(&placement.to_text()), Ok(placement));
+    }
+    let _ = parse_assignment(text);
+
     if let Ok(project) = Project::parse(text.as_bytes()) {
-        let _ = project.plan(&Host {
-            services: &["web".to_owned()].into(),
+        let mut placement = PlacementFile::default();
+        placement.change(|services| services.extend(project.constraints()));
+        placement.change(|services| services.extend(parse_assignment("web=a")));
+        let host = Host {
+            name: "a",
+            bridges: &docker::network::options::Bridges::default(),
             driver: "weft",
-            networks: &[("proxy".to_owned(), "bridge".to_owned())].into(),
-        });
+            networks: Some(&[("proxy".to_owned(), "bridge".to_owned())].into()),
+        };
+        let _ = project.plan(&placement, &host);
     }
 }
 

@@ -205,6 +205,30 @@ pub const OLDEST_NFT: Bundle = Bundle {
     },
 };
 
+/// The variable that names a directory with another `dockerd`, which then takes the place of [`NEWER_ENGINE`]'s.
+/// The directory may also have `docker-proxy`, `containerd` and `runc`.
+pub const OTHER_ENGINE: &str = "WEFT_TEST_ENGINE";
+
+/// Returns the directories of the newer Engine and its clients, joined by colons, if they have been fetched.
+///
+/// # Panics
+///
+/// If [`OTHER_ENGINE`] names a directory without `dockerd`.
+pub fn newer_engine_path() -> Option<String> {
+    let mut directories = vec![COMPOSE.find()?.join("bin")];
+    if let Some(other) = std::env::var_os(OTHER_ENGINE) {
+        let other = std::path::absolute(other).unwrap_or_default();
+        let has_engine = other.join("dockerd").is_file();
+        assert!(has_engine, "{OTHER_ENGINE} names no directory with dockerd");
+        directories.push(other);
+    }
+
+    let root = NEWER_ENGINE.find()?;
+    let parts = ["usr/sbin", "usr/bin", "usr/libexec/docker/cli-plugins"];
+    directories.extend(parts.map(|part| root.join(part)));
+    std::env::join_paths(directories).ok()?.into_string().ok()
+}
+
 impl Bundle {
     /// Fetches it if it is missing, and returns its directory; `None` on a system without its source of packages.
     pub fn ensure(&self) -> Outcome<Option<PathBuf>> {

@@ -50,6 +50,58 @@ pub fn add_libraries(program: &Path, root: &Path) -> Outcome<()> {
     Ok(())
 }
 
+/// Adds programs of this machine to a directory, and returns an archive of that for `docker import`.
+pub fn with_programs(root: &Path, names: &[&str]) -> Outcome<PathBuf> {
+    for name in names {
+        let program = find(name).ok_or_else(|| format!("{name} is not installed"))?;
+        output(
+            command("install")
+                .arg("-D")
+                .arg(&program)
+                .arg(root.join("bin").join(name)),
+        )?;
+        add_libraries(&program, root)?;
+    }
+    let archive = root.with_extension("tar");
+    output(
+        command("tar")
+            .arg("-cf")
+            .arg(&archive)
+            .arg("-C")
+            .arg(root)
+            .arg("."),
+    )?;
+    Ok(archive)
+}
+
+/// The Dockerfile instructions for the archive of [`nginx`].
+pub const NGINX_SETTINGS: [&str; 2] = [
+    "WORKDIR /data",
+    r#"CMD ["nginx", "-e", "stderr", "-c", "/etc/nginx.conf"]"#,
+];
+
+/// Like [`with_programs`], for an nginx that serves port 80 and logs requests to its output, as the public image does.
+pub fn nginx(root: &Path) -> Outcome<PathBuf> {
+    let temporary = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"];
+    let temporary = String::from_iter(temporary.map(|kind| format!("{kind}_temp_path /data;")));
+    let settings = format!(
+        "daemon off; user root; pid /data/pid; events {{}} http {{ {temporary} access_log /dev/stdout; server {{ return 200; }} }}"
+    );
+    let files = [
+        ("nginx.conf", &*settings),
+        ("passwd", "root:x:0:0:::\n"),
+        ("group", "root:x:0:\n"),
+    ];
+    let etc = root.join("etc");
+    let written = fs::create_dir_all(&etc).and_then(|()| {
+        files
+            .iter()
+            .try_for_each(|(name, text)| fs::write(etc.join(name), text))
+    });
+    written.map_err(|error| format!("{}: {error}", etc.display()))?;
+    with_programs(root, &["nginx"])
+}
+
 /// Packs a directory as an archive beside it, which containerd and Podman can import. `start` is the image's `Cmd` or
 /// `Entrypoint`, as a member of a JSON object.
 pub fn pack(name: &str, root: &Path, start: &str) -> Outcome<PathBuf> {

@@ -66,6 +66,8 @@ pub mod names;
 #[cfg(feature = "harness")]
 pub mod order;
 #[cfg(feature = "harness")]
+pub mod parity;
+#[cfg(feature = "harness")]
 pub mod ring;
 #[cfg(feature = "harness")]
 pub mod service;

@@ -108,3 +108,17 @@ pub fn during<T>(load: impl Fn() + Send, work: impl FnOnce() -> T) -> T {
         work()
     })
 }
+
+/// Calls a function for each item on a thread of its own, and returns the results in order.
+pub fn in_parallel<T: Send, R: Send>(
+    items: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    let work = &work;
+    std::thread::scope(|scope| {
+        let start = |item| scope.spawn(move || work(item));
+        let threads = Vec::from_iter(items.into_iter().map(start));
+        let results = threads.into_iter().map(std::thread::ScopedJoinHandle::join);
+        results.map(|result| result.expect("no panic")).collect()
+    })
+}

@@ -163,6 +163,11 @@ impl Lab {
         self.testbed.directory()
     }
 
+    /// The testbed, for hosts that a test lays out itself.
+    pub fn testbed(&self) -> &Testbed {
+        &self.testbed
+    }
+
     /// Starts watching the underlay of a lab without a password.
     pub fn capture(&self) -> Capture {
         Capture::start(&self.switch.namespace, self.testbed.directory())

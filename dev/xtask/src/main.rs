@@ -47,8 +47,8 @@ usage: cargo xtask <command>
   check                formatting, tidy and Clippy
   test                 the quick tests: the crates' own, the command line, some of the simulator's seeds, and real
                        traffic through each tunnel and each main feature
-  test --extended [--part core|docker|kubernetes]
-                       all other tests, or a part of them
+  test --extended [--part core|docker|kubernetes|long]
+                       one part of the other tests, or all parts but the long one
   test WORD...         the tests of the crates with these names, and for other words those whose name contains one
   test --kernel VERSION [WORD...]
                        the tests that need root, or those that the words select, in emulated machines with Debian's

@@ -61,7 +61,7 @@ const ABOVE_RUNTIMES: [&str; 3] = ["daemon", "weft", "fuzzing"];
 const ABOUT_TYPES_OF: [(&str, &str); 3] = [("flows", "api"), ("report", "api"), ("plugins", "api")];
 
 /// Everything foreign a pure crate may link.
-const PURE_MAY_USE: [&str; 27] = [
+const PURE_MAY_USE: [&str; 28] = [
     "base64",
     "blake2",
     "curve25519-dalek",
@@ -73,14 +73,15 @@ const PURE_MAY_USE: [&str; 27] = [
     "httparse",
     "ipnet",
     "jiff",
-    "percent-encoding",
     "parking_lot",
+    "percent-encoding",
     "rand",
     "regex-lite",
     "ring",
     "serde",
     "serde_json",
     "sha2",
+    "shlex",
     "strsim",
     "subtle",
     "thiserror",

@@ -26,6 +26,9 @@ pub struct Container {
     pub health: Option<String>,
     /// Whether it has been sent its stop signal.
     pub is_stopping: bool,
+    /// Whether it keeps exiting, and waits for its next start.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub is_restarting: bool,
     /// The labels that its host shares, and those with Compose's project and service.
     pub labels: BTreeMap<String, String>,
     /// The DNS names that its health check keeps out of DNS.
@@ -123,7 +126,7 @@ pub struct StorageName {
 }
 
 /// For each storage of a [`StorageQuestion`], the Unix time at which its newest file was written. An item is null or
-/// missing if the host has no file there, shares that storage, or also lists the service.
+/// missing if the host has no file there.
 pub type StorageReply = Vec<Option<i64>>;
 
 /// Which containers a [`Query::Inactive`](super::query::Query::Inactive) asks for.

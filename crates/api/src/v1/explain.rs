@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 
 /// The route that explains the path between two containers.
 pub const ROUTE: &str = "/v1/explain";
+/// The source that stands for any client of a published port.
+pub const INTERNET: &str = "internet";
 /// The route that tries the UDP ports of a peer.
 pub const PORTS_ROUTE: &str = "/v1/probe-ports";
 
@@ -15,9 +17,9 @@ pub const PORTS_ROUTE: &str = "/v1/probe-ports";
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Request {
-    /// A DNS name, an address, a container or namespace of this host, or `NAMESPACE/POD`.
+    /// A DNS name, an address, a container or namespace of this host, or `NAMESPACE/POD`. Also this host or one of its clients.
     pub from: String,
-    /// The same for the destination, which may also be a name or an address outside the network.
+    /// The same for the destination, which may also be a name or an address outside the network, or a port that this host publishes.
     pub to: String,
     /// The port to try; ICMP echo alone without one.
     #[serde(default)]
@@ -28,7 +30,7 @@ pub struct Request {
 }
 
 /// A TCP or UDP port, written as `80/tcp`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Port {
     /// Its number.
@@ -99,7 +101,7 @@ pub struct Explanation {
 pub struct Step {
     /// Whether it is on the way back.
     pub back: bool,
-    /// `dns`, `address`, `interface`, `subnet`, `send`, `policy`, `bridge`, `tunnel`, `gateway`, `outside`, `receive` or `mtu`.
+    /// `port`, `client`, `dns`, `address`, `interface`, `subnet`, `send`, `policy`, `bridge`, `tunnel`, `gateway`, `outside`, `receive` or `mtu`.
     pub kind: String,
     /// The nickname of the host, or the address of the container.
     pub at: String,

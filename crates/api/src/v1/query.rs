@@ -68,10 +68,14 @@ pub enum Query {
     ContainersChanged,
     /// Whether it has data of a Compose service. The reply is a [`StorageReply`](super::containers::StorageReply).
     Storage(super::containers::StorageQuestion),
+    /// What it has of Compose projects. The reply is null from a host that does not use Docker.
+    Compose(super::compose::Question),
     /// Some of its containers that do not run. The reply is a list of [`InactiveContainer`](super::containers::InactiveContainer).
     Inactive(super::containers::InactiveQuestion),
     /// Whether it has allocated any address between these two, inclusive. The reply is a list with one such address, or none.
     Allocated([Ipv4Addr; 2]),
+    /// Make some of its containers reply through the sender. The reply is a list of [`WayBack`](super::access::WayBack).
+    Enter(super::access::Entrance),
 }
 
 /// An address of a Kubernetes pod, with the names that its runtime gave.

@@ -69,6 +69,9 @@ pub struct Status {
     /// The networks that span hosts by their names. One that has two subnets is listed twice.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub networks: Vec<NamedNetwork>,
+    /// This host's published ports, exposed networks and WireGuard clients.
+    #[serde(default, skip_serializing_if = "super::access::Access::is_empty")]
+    pub access: super::access::Access,
     /// Whether the last reload or upgrade gave this host another primary passphrase.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passphrase_replaced: bool,

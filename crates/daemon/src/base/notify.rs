@@ -3,6 +3,19 @@
 use std::io;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr as UnixAddress, UnixDatagram};
+use std::sync::OnceLock;
+
+/// The socket for all notifications.
+static SOCKET: OnceLock<UnixDatagram> = OnceLock::new();
+
+/// Returns the socket. Call it at the start too: a daemon that has used up its descriptors must still say that it is ready.
+pub(crate) fn socket() -> io::Result<&'static UnixDatagram> {
+    if let Some(socket) = SOCKET.get() {
+        return Ok(socket);
+    }
+    let socket = UnixDatagram::unbound()?;
+    Ok(SOCKET.get_or_init(|| socket))
+}
 
 /// Returns whether a notification socket is configured.
 pub(crate) fn is_heard() -> bool {
@@ -27,7 +40,5 @@ pub(crate) fn try_notify(state: &str) -> io::Result<()> {
         Some(name) => UnixAddress::from_abstract_name(name)?,
         None => UnixAddress::from_pathname(&path)?,
     };
-    UnixDatagram::unbound()?
-        .send_to_addr(state.as_bytes(), &address)
-        .map(drop)
+    socket()?.send_to_addr(state.as_bytes(), &address).map(drop)
 }

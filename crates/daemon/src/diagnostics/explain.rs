@@ -1,5 +1,6 @@
 //! Gathers the evidence for `POST /v1/explain` from the peers on the path. `report::explain` draws the conclusions.
 
+mod access;
 mod destination;
 mod inactive;
 mod reach;
@@ -8,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
+use api::v1::access::{Access, HostPort};
 use api::v1::explain::{Explanation, Port, Request};
 use api::v1::query::{Flow, Hop, Located, Query, Recorded};
 use futures_util::future::join_all;
@@ -45,6 +47,12 @@ pub(crate) enum ExplainError {
     /// With the word that was given, and the state of the containers that it may mean.
     #[error("{0} is not running: {1}")]
     NotRunning(String, String),
+    #[error("this host has not published {0}: 'weft status ports' lists its ports")]
+    NotPublished(HostPort),
+    #[error("{0} is no client of a published port: give an IP address, or the word internet")]
+    NoClient(String),
+    #[error("a published port leads to its own service's port, and takes no other options")]
+    OptionsWithPort,
     #[error("both ends have the address {0}")]
     Same(Ipv4Addr),
     #[error(
@@ -73,6 +81,7 @@ struct Inquiry<'a> {
     peers: &'a Responder,
     services: &'a ProbeServices<'a>,
     node: &'a NodeStatus,
+    access: &'a Access,
     /// The peers that are lost or stopped.
     absent: &'a [(PeerName, Absence)],
     /// The prefix of the addresses to probe, if those are the derived IPv6 addresses.
@@ -104,23 +113,43 @@ impl Found {
 pub(crate) async fn explain(
     peers: &Responder,
     services: &ProbeServices<'_>,
+    access: &Access,
     request: &Request,
 ) -> Result<Explanation, ExplainError> {
     let snapshot = peers.driver.snapshot().await?;
     let node = task::run_blocking(move || snapshot.status(clock::now())).await;
     let absent = services.absent(&node);
 
+    let port = request.to.parse::<HostPort>().ok();
     let inquiry = Inquiry {
         peers,
         services,
         node: &node,
+        access,
         absent: &absent,
-        prefix: prefix_for(request, services.endpoints.families().configured)?,
+        // The client of a published port may have any IPv6 address.
+        prefix: match port {
+            Some(_) => None,
+            None => prefix_for(request, services.endpoints.families().configured)?,
+        },
     };
 
-    match explain_request(inquiry, request).await {
-        Err(error) => Err(inquiry.explain_unknown(error).await),
-        explained => explained,
+    if let Some(port) = port {
+        let has_options = request.port.is_some() || request.ipv6;
+        (!has_options).ok_or(ExplainError::OptionsWithPort)?;
+        return inquiry.through_port(&request.from, port).await;
+    }
+
+    let path = explain_request(inquiry, request).await;
+    let source = path.as_ref().ok().and_then(|path| path.from.parse().ok());
+    let client = source.and_then(|address| inquiry.client_at(address));
+    match (path, client, inquiry.client(&request.from)) {
+        (Ok(path), Some(client), _) => Ok(report::explain::access::from_client(client, path)),
+        (Ok(path), None, _) => Ok(path),
+        (Err(_), _, Some(client)) if client.addresses.is_empty() => {
+            Ok(report::explain::access::cut_off(client, request))
+        }
+        (Err(error), ..) => Err(inquiry.explain_unknown(error).await),
     }
 }
 
@@ -141,6 +170,7 @@ async fn explain_request(
         let former = find_container(inquiry.absent, word);
         found.or_else(|error| former.map(|(_, (_, address))| vec![*address]).ok_or(error))
     };
+    let from = from.or_else(|error| inquiry.outside_source(&request.from).ok_or(error));
     let from = match or_absent(from, &request.from) {
         Ok(from) => from,
         Err(error) => {

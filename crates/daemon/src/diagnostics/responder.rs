@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use api::v1::containers::{InactiveContainer, InactiveQuestion, StorageQuestion, StorageReply};
+use api::v1::containers::{InactiveContainer, InactiveQuestion};
 use api::v1::flows::{Page, PageRequest};
 use api::v1::query::{AbsenceNotice, Hop, Located, Message, Profile, Query, Recorded, Summary};
 use futures_util::StreamExt as _;
@@ -39,15 +39,15 @@ const TEST_TIME: Duration = Duration::from_millis(900);
 /// The most namespaces in a summary. With the longest names they take a sixth of what a reply may have.
 const NAMESPACES_MAX: usize = 128;
 
-/// How long a runtime may take to answer a question about storage.
-const STORAGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long a runtime may take to answer a question about Compose projects.
+const COMPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a runtime may take to list its containers that do not run, and the most of them in a reply.
 const INACTIVE_TIMEOUT: Duration = Duration::from_millis(600);
 const INACTIVE_MAX: usize = 8;
 
-/// A peer's question about storage, and where the reply goes.
-pub type StorageRequest = (StorageQuestion, oneshot::Sender<StorageReply>);
+/// A peer, its question about Compose projects, and where the reply goes.
+pub type ComposeRequest = (PeerName, Query, oneshot::Sender<Value>);
 
 enum Pending {
     Flow(Recording),
@@ -61,12 +61,14 @@ pub(crate) struct Responder {
     pub(crate) status: Arc<Collector>,
     pub(crate) directory: Arc<Exchange>,
     pub(super) nickname: String,
-    /// The runtime that answers questions about storage, if there is one.
-    pub(crate) storage: OnceLock<mpsc::Sender<StorageRequest>>,
+    /// The runtime that answers questions about Compose projects, if there is one.
+    pub(crate) compose: OnceLock<mpsc::Sender<ComposeRequest>>,
 
     endpoints: Endpoints,
     flows: Option<Arc<Flows>>,
     bridge: String,
+    /// Without Docker, no runtime is going to answer questions about Compose projects.
+    uses_docker: bool,
     tasks: Tasks,
     /// The running packet captures, by the peer that requested each and its token.
     recordings: Arc<Mutex<BTreeMap<(PeerName, u16), Pending>>>,
@@ -86,11 +88,12 @@ impl Responder {
             status: Arc::clone(status),
             directory,
             nickname: config.mesh.nickname.clone(),
-            storage: OnceLock::new(),
+            compose: OnceLock::new(),
 
             endpoints: endpoints.clone(),
             flows,
             bridge: config.host.bridge.clone(),
+            uses_docker: config.host.docker_address.is_some(),
             tasks: tasks.clone(),
             recordings: Arc::default(),
         })
@@ -175,11 +178,12 @@ impl Responder {
                 self.directory.note_announcement(asker);
                 return Some(true.into());
             }
-            Query::Storage(question) => {
-                serde_json::to_value(self.storage(question).await.unwrap_or_default())
-            }
+            Query::Storage(_) | Query::Compose(_) => return self.compose(asker, query).await,
             Query::Inactive(question) => serde_json::to_value(self.inactive(&question).await),
             Query::Allocated(ends) => serde_json::to_value(self.allocated(ends).await?),
+            Query::Enter(entrance) => {
+                serde_json::to_value(self.endpoints.enter_from(&entrance).await)
+            }
             Query::Absence(notice) => return self.take_notice(&notice).await,
             Query::Absences => {
                 let now = clock::unix_time().as_secs();
@@ -209,10 +213,14 @@ impl Responder {
         Some(task::run_blocking(collect).await)
     }
 
-    async fn storage(&self, question: StorageQuestion) -> Option<StorageReply> {
+    async fn compose(&self, asker: PeerName, query: Query) -> Option<Value> {
+        if !self.uses_docker {
+            let is_for_storage = matches!(query, Query::Storage(_));
+            return Some(is_for_storage.then(Vec::<Value>::new).into());
+        }
         let (sender, reply) = oneshot::channel();
-        self.storage.get()?.try_send((question, sender)).ok()?;
-        tokio::time::timeout(STORAGE_TIMEOUT, reply)
+        self.compose.get()?.try_send((asker, query, sender)).ok()?;
+        tokio::time::timeout(COMPOSE_TIMEOUT, reply)
             .await
             .ok()?
             .ok()

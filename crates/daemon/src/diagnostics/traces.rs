@@ -86,9 +86,15 @@ impl FoundInterface {
     fn describe(&self, other: IpAddr) -> io::Result<(u32, Interface)> {
         let read = || {
             let mut netlink = Netlink::open()?;
+            // WireGuard clients share a namespace, in which the source chooses the interface.
+            let egress_index = if self.netns.is_held() {
+                netlink.egress_between(Some((self.cidr.address(), 0).into()), (other, 0).into())?
+            } else {
+                netlink.egress_to(other)?
+            };
             Ok::<_, linux::netlink::LinkError>((
                 netlink.require_link(&self.name)?,
-                netlink.egress_to(other)?,
+                egress_index,
                 match other {
                     IpAddr::V4(other) => routes::next_hop(&mut netlink, RouteQuery::to(other)).ok(),
                     IpAddr::V6(_) => None,

@@ -39,6 +39,8 @@ pub struct ContainerReport {
     pub network_owner: Option<String>,
     /// Whether its names are out of DNS for now.
     pub is_suspended: bool,
+    /// Whether it keeps exiting. It loses its addresses before its runtime reports an exit.
+    pub is_crashing: bool,
     /// What `weft explain` advises if the container is not on the network.
     pub how_to_attach: String,
 }
@@ -168,7 +170,8 @@ impl OwnContainers {
                 .container()
                 .map_or_else(|| entry.id.to_string(), str::to_owned);
             // A Docker container keeps its address for a while after its exit.
-            if entry.id.runtime() == Some(DOCKER) && !reports.contains_key(&id) {
+            let is_running = |report: &ContainerReport| !report.container.is_restarting;
+            if entry.id.runtime() == Some(DOCKER) && !reports.get(&id).is_some_and(is_running) {
                 continue;
             }
             let container = containers.entry(id.clone()).or_insert_with(|| Container {
@@ -205,8 +208,15 @@ impl OwnContainers {
             }
         }
 
+        for (id, container) in &mut containers {
+            container.is_restarting |= container.addresses.is_empty()
+                && reports.get(id).is_some_and(|report| report.is_crashing);
+        }
+
         let is_listed = |container: &Container| {
-            !container.addresses.is_empty() || !container.storage.is_empty()
+            !container.addresses.is_empty()
+                || !container.storage.is_empty()
+                || container.is_restarting
         };
         containers.into_values().filter(is_listed).collect()
     }

@@ -86,6 +86,16 @@ pub(crate) trait ContainerAdmission: Send + Sync {
 
     /// Publishes ports for an interface whose gateway is this host. An empty list withdraws them.
     fn publish(&self, port: &str, ports: Vec<PublishedPort>) -> Decision<'_, ()>;
+
+    /// Withdraws the ports of an interface that leaves its container.
+    fn leave(&self, port: &str) -> Decision<'_, Option<Handover>>;
+}
+
+/// The ports of an interface that has left, which another interface of the container is to publish.
+pub(crate) struct Handover {
+    /// The bridge port of the other interface.
+    pub(crate) successor: String,
+    pub(crate) ports: Vec<PublishedPort>,
 }
 
 /// Reads the endpoint table, and must not miss a container that lives only for a moment.

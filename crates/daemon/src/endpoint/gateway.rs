@@ -1,12 +1,14 @@
 //! Makes this host the gateway and DNS server of an endpoint.
 
 use std::future::pending;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use host::{EndpointId, Placement};
 use ipam::address::Subnet;
 use ipam::{Order, Refusal, WaitPolicy};
+use linux::netfilter::isolation::Hold;
 use linux::network::forwarding::{Family, Scope};
+use linux::network::subnet_routes;
 use platform::task;
 use tokio::sync::Mutex;
 use wire::{Cidr, IpFamilies, Ipv4Cidr};
@@ -21,9 +23,62 @@ use super::steps::Steps;
 const FINDER: &str = "weave:gateway";
 
 impl Endpoints {
+    /// Makes this host the gateway of a container that has this address on a named network. Returns the host's address in each
+    /// family, or none if Weft does not allocate in that subnet.
+    pub async fn become_gateway(&self, member: Ipv4Cidr) -> Result<Vec<IpAddr>, AddressError> {
+        let steps = &self.steps;
+        let member = Cidr::from(member);
+        let mut exposed = steps.host.call(|host| Ok(host.exposed())).await?;
+        let find =
+            |exposed: &[Cidr]| Routing::new(&Record::through_host(), &[member], exposed).gateway;
+        if find(&exposed).is_none() {
+            exposed.extend(steps.expose_in(member.network(), Order::High).await?);
+        }
+        let Some(gateway) = find(&exposed) else {
+            return Ok(Vec::new());
+        };
+        steps.share_hold(member).await;
+        self.route_for(gateway).await
+    }
+
+    /// Turns forwarding on for the host's address, and for the IPv6 address that is derived from it. Returns both.
+    pub(crate) async fn route_for(&self, gateway: Ipv4Addr) -> Result<Vec<IpAddr>, AddressError> {
+        let steps = &self.steps;
+        let prefix = self.families().available().prefix();
+        let mut gateways = vec![IpAddr::V4(gateway)];
+        gateways.extend(prefix.map(|prefix| IpAddr::V6(prefix.address(gateway))));
+        for family in gateways.iter().copied().map(Family::of) {
+            if family.scope() == Scope::Nobody
+                && let Some(warning) = steps.enable_forwarding(family).await?
+            {
+                tracing::warn!("{warning}");
+            }
+        }
+        Ok(gateways)
+    }
+
+    /// Makes this host route no larger packets to a `member`'s network than its interfaces take. `gateways` are the host's addresses there.
+    pub async fn limit_gateway_mtu(&self, member: Ipv4Cidr, gateways: &[IpAddr], mtu_bytes: u32) {
+        let prefix = self.families().available().prefix();
+        for &gateway in gateways {
+            let subnet = match prefix.filter(|_| gateway.is_ipv6()) {
+                Some(prefix) => prefix.cidr(member),
+                None => member.into(),
+            };
+            let bridge = self.steps.veths.bridge.clone();
+            let limit = move || subnet_routes::limit_mtu(&bridge, subnet, gateway, mtu_bytes);
+            if let Err(error) = task::run_blocking(limit).await {
+                tracing::warn!(%subnet, %error, "cannot lower the MTU of the route to a network");
+            }
+        }
+    }
+
     /// Removes the address that this host has in a subnet only as a gateway, unless a container there may still need it.
     pub async fn release_gateway(&self, subnet: Ipv4Cidr) -> Result<(), AddressError> {
         let subnet = Cidr::from(subnet).network();
+        let held = subnet
+            .ipv4()
+            .filter(|subnet| self.networks().held().contains_key(subnet));
         let holdings = self.steps.allocator.holdings().await?.unwrap_or_default();
         let of_containers = holdings
             .iter()
@@ -44,14 +99,23 @@ impl Endpoints {
                 .filter_map(Cidr::ipv4)
                 .map(Wanted::Exactly),
         );
-        if !unused.is_empty() {
-            self.hide(unused).await?;
+        match held {
+            _ if unused.is_empty() => {}
+            Some(held) => self.networks().change_hold(held, Some(Hold::Guest)).await,
+            None => drop(self.hide(unused).await?),
         }
         Ok(())
     }
 }
 
 impl Steps {
+    /// Notes that the host's address in a member's subnet has another purpose, in case it is held for published ports too.
+    pub(super) async fn share_hold(&self, member: Cidr) {
+        if let Some(subnet) = member.network().ipv4() {
+            self.networks.change_hold(subnet, Some(Hold::Shared)).await;
+        }
+    }
+
     /// Returns those of the host's `addresses` that containers on this host need as their gateway.
     pub(super) async fn gateways_in_use(
         &self,
@@ -153,6 +217,8 @@ impl Steps {
             routing = Routing::new(record, addresses, &[exposed]);
         }
 
+        self.share_hold(*own).await;
+
         let mut warnings = Vec::new();
         if !routing.routes.is_empty() {
             warnings.extend(self.enable_forwarding(Family::Ipv4).await?);
@@ -197,7 +263,11 @@ impl Steps {
     }
 
     /// Gives the host an address in a subnet. Returns `None` if the allocator does not manage that subnet.
-    async fn expose_in(&self, subnet: Cidr, order: Order) -> Result<Option<Cidr>, AddressError> {
+    pub(super) async fn expose_in(
+        &self,
+        subnet: Cidr,
+        order: Order,
+    ) -> Result<Option<Cidr>, AddressError> {
         let Some(subnet) = subnet.ipv4().and_then(|cidr| Subnet::new(cidr).ok()) else {
             return Ok(None);
         };
@@ -220,6 +290,7 @@ impl Steps {
         };
         self.host.call(expose).await?;
         self.table.assign(&owner.id, &[cidr], Placement::Interface);
+        self.networks.keep_isolated().await;
         Ok(Some(cidr.into()))
     }
 

@@ -36,7 +36,9 @@ impl Endpoints {
         settings: u32,
     ) -> Result<Joined<'_>, NetworkError> {
         // A removed network may still have this subnet, or this name with another subnet.
-        if subnet.is_some() && self.networks().subnet_of(name) != subnet {
+        if let Some(subnet) = subnet
+            && self.networks().subnet_of(name) != Some(subnet)
+        {
             self.leave_unused_networks().await;
             self.networks().check_subnet(subnet).await?;
         }

@@ -1,17 +1,20 @@
-//! Named networks: subnets of the allocation range that hosts share by name (docs/internals/networks.md).
+//! Named networks: subnets that hosts share by name (docs/internals/networks.md).
 //!
 //! A runtime [joins](NamedNetworks::join) a network, and then allocates in its subnet. This module tells the peers, keeps other
 //! allocations out of the subnet, and isolates the ports of its members.
 
 mod choice;
 mod error;
+mod holds;
 mod known;
 mod separation;
+mod silence;
 mod summary;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use dns_server::Dns;
@@ -40,6 +43,8 @@ use summary::Summary;
 const REFRESH_PAUSE_MIN: Duration = Duration::from_millis(200);
 /// The longest such time while any network is known.
 const REFRESH_PAUSE_MAX: Duration = Duration::from_secs(10);
+/// For how long a burst of new networks is joined before it is put into effect, and other callers get their turn.
+const BATCH_TIME: Duration = Duration::from_millis(250);
 /// The holder of an address that is allocated only to get a part of a subnet.
 const FETCHER: &str = "weave:network";
 
@@ -80,7 +85,11 @@ struct Shared {
     summary: Mutex<Summary>,
     /// What was last put into effect. The lock is held for the whole of a change.
     applied: tokio::sync::Mutex<Option<Known>>,
+    /// Whether the last attempt to load the rules succeeded.
+    is_isolated: AtomicBool,
+    silence: silence::Silence,
     routed: Mutex<separation::Routed>,
+    holds: holds::Holds,
 }
 
 impl NamedNetworks {
@@ -96,10 +105,13 @@ impl NamedNetworks {
             driver,
             host,
             known: Mutex::new(Known::load(&store)),
+            holds: holds::Holds::load(&store),
             store,
             table,
             dns,
             routed: Mutex::default(),
+            is_isolated: AtomicBool::new(false),
+            silence: silence::Silence::default(),
             summary: Mutex::default(),
             applied: tokio::sync::Mutex::default(),
         }))
@@ -133,6 +145,16 @@ impl NamedNetworks {
             .cloned()
     }
 
+    /// Returns the networks of all hosts, including those that cannot be reached.
+    pub(crate) fn all(&self) -> Vec<Network> {
+        self.0.known.lock().reserved().cloned().collect()
+    }
+
+    /// Returns the allocation range, once any network is known.
+    pub(crate) fn range(&self) -> Option<Subnet> {
+        self.0.summary.lock().range
+    }
+
     /// Returns why a container cannot reach an address, if that is in a network which the container is not on.
     pub(crate) fn separation(&self, [from, to]: [Ipv4Addr; 2]) -> Option<String> {
         let range = self.0.summary.lock().range?;
@@ -141,7 +163,9 @@ impl NamedNetworks {
             [from, to].map(|address| known.present().find(|network| network.contains(address)));
         let destination = destination.filter(|network| {
             let is_part = source.is_some_and(|own| known.parts_of(own).contains(&network.subnet));
-            !network.contains(from) && !is_part && range.contains(from.to_bits())
+            !network.contains(from)
+                && !is_part
+                && (source.is_some() || range.contains(from.to_bits()))
         })?;
 
         let name = printable(&destination.name);
@@ -161,23 +185,85 @@ impl NamedNetworks {
     /// Makes a network one of this host's, and returns its subnet. Call it before each allocation, because a chosen subnet can
     /// change while the host has no address in it.
     pub async fn join(&self, wanted: WantedNetwork<'_>) -> Result<Ipv4Cidr, NetworkError> {
-        if wanted.name.len() > NAME_BYTES_MAX {
-            return Err(NetworkError::LongName);
-        }
         let mut applied = self.0.applied.lock().await;
         let mut facts = self.facts().await?;
         let mut known = self.known_now(&facts);
-        if known.own(wanted.name).is_none() && known.all_own().count() >= NETWORKS_MAX {
+        let subnet = self.add(wanted, &mut facts, &mut known).await?;
+
+        let is_in_effect = applied.as_ref() == Some(&known)
+            && self.0.is_isolated.load(Ordering::Relaxed)
+            && linux::netfilter::isolation::is_in_place();
+        if !is_in_effect {
+            self.apply(known, &facts, &mut applied).await?;
+        }
+        Ok(subnet)
+    }
+
+    /// Joins many networks, and puts them into effect in batches. Returns the reason for each that cannot be used, by its name.
+    pub async fn join_all(&self, wanted: &[WantedNetwork<'_>]) -> BTreeMap<String, String> {
+        let mut refused = BTreeMap::new();
+        let mut rest = wanted;
+        while !rest.is_empty() {
+            match self.join_batch(rest, &mut refused).await {
+                Ok(count) => rest = &rest[count..],
+                Err(error) => {
+                    let names = rest.iter().map(|network| network.name.to_owned());
+                    refused.extend(names.map(|name| (name, error.to_string())));
+                    break;
+                }
+            }
+        }
+        refused
+    }
+
+    /// Joins the first of these networks, and those that follow within [`BATCH_TIME`]. Returns their number.
+    async fn join_batch(
+        &self,
+        wanted: &[WantedNetwork<'_>],
+        refused: &mut BTreeMap<String, String>,
+    ) -> Result<usize, NetworkError> {
+        let mut applied = self.0.applied.lock().await;
+        let mut facts = self.facts().await?;
+        let mut known = self.known_now(&facts);
+
+        let deadline = clock::now() + BATCH_TIME;
+        let mut count = 0;
+        for network in wanted {
+            if let Err(error) = self.add(*network, &mut facts, &mut known).await {
+                refused.insert(network.name.to_owned(), error.to_string());
+            }
+            count += 1;
+            if clock::now() >= deadline {
+                break;
+            }
+        }
+        self.apply(known, &facts, &mut applied).await?;
+        Ok(count)
+    }
+
+    /// Adds a network to those of this host in `known`, and returns its subnet.
+    async fn add(
+        &self,
+        wanted: WantedNetwork<'_>,
+        facts: &mut Facts,
+        known: &mut Known,
+    ) -> Result<Ipv4Cidr, NetworkError> {
+        if wanted.name.len() > NAME_BYTES_MAX {
+            return Err(NetworkError::LongName);
+        }
+        if known.own(wanted.name).is_none() && known.own_count() >= NETWORKS_MAX {
             return Err(NetworkError::TooMany);
         }
 
         let subnet = match wanted.subnet {
-            Some(subnet) => facts.check_fixed(&known, wanted.name, subnet)?,
+            Some(subnet) => facts.check_fixed(known, wanted.name, subnet)?,
             None => self
-                .choose_unused(&mut facts, &known, wanted.name)
+                .choose_unused(facts, known, wanted.name)
                 .await
                 .ok_or(NetworkError::NoSubnet(facts.range()))?,
         };
+        self.check_routes(facts, subnet).await?;
+
         let network = Network {
             name: wanted.name.to_owned(),
             subnet,
@@ -185,7 +271,6 @@ impl NamedNetworks {
             settings: wanted.settings,
         };
         known.set_own(network, Some(wanted.runtime));
-        self.apply(known, &facts, &mut applied).await?;
         Ok(subnet)
     }
 
@@ -223,7 +308,7 @@ impl NamedNetworks {
         let mut applied = self.0.applied.lock().await;
         let facts = self.facts().await?;
         let mut known = self.known_now(&facts);
-        for network in Vec::from_iter(known.all_own().cloned()) {
+        for network in known.own_with_rivals() {
             if let Some(subnet) = self.choose(&facts, &known, &network.name, false).await {
                 known.set_own(Network { subnet, ..network }, None);
             }
@@ -343,11 +428,13 @@ impl NamedNetworks {
             *applied = Some(known.clone());
         }
         let isolated = self.isolate(&known, Some(&facts.ipam.shares)).await;
+        (self.0.is_isolated).store(isolated.is_ok(), Ordering::Relaxed);
 
         // Names lead to another part of a network only once the containers have a route to it.
         if let Some(dns) = self.0.dns.as_ref().filter(|_| has_changed) {
-            let parts = known.all_own().map(|own| (own.subnet, known.parts_of(own)));
-            dns.set_parts(parts.filter(|(_, parts)| !parts.is_empty()).collect());
+            let all = known.all().map(|other| (other.subnet, BTreeSet::new()));
+            let own = known.all_own().map(|own| (own.subnet, known.parts_of(own)));
+            dns.set_parts(all.chain(own).collect());
         }
         isolated
     }

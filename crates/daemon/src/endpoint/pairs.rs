@@ -3,9 +3,9 @@
 //! The runtime first reserves an address, then creates the veth pair, and names the container only after it has started.
 //! It knows a pair by an id of its own; the pair's tag leads from that to the endpoint and its worker.
 
-use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::v1::endpoint::PublishedPort;
 use host::{EndpointId, IfaliasTag, PairUser, Placement, TableEvent};
@@ -29,6 +29,12 @@ use super::service::Endpoints;
 use super::steps::Steps;
 use super::table::ipv4;
 use crate::host::HostError;
+
+/// How long a runtime may keep an interface out of its container while it changes the container's networks.
+const ABANDONED_AFTER: Duration = Duration::from_secs(4);
+/// How long a runtime may take to continue with a pair of the previous daemon. Docker retries a call for up to 30 s, with pauses
+/// of at most 16 s.
+const UNFINISHED_AFTER: Duration = Duration::from_secs(30);
 
 impl Endpoints {
     /// Creates a pair and returns its MAC address. `is_reserved` says whether its address comes from Weft's allocator.
@@ -115,6 +121,18 @@ impl Endpoints {
             Some(policy) => policy.publish(pair.port_name(), ports).await,
             None => Ok(()),
         }
+    }
+
+    /// Moves the published ports of a pair that leaves its container to the container's other gateway, or withdraws them.
+    ///
+    /// A pair has none by then, unless Docker 29 has restored it: that version forgets to ask for either step.
+    pub async fn leave_pair(&self, pair: &LibnetworkVeth) -> Result<(), AddressError> {
+        if let Some(policy) = self.steps.gate.for_containers()
+            && let Some(handover) = policy.leave(pair.port_name()).await?
+        {
+            policy.publish(&handover.successor, handover.ports).await?;
+        }
+        Ok(())
     }
 
     /// Makes this host the gateway of a pair. If another allocator manages the subnet, Weft cannot choose the gateway's address.
@@ -214,29 +232,48 @@ impl Endpoints {
         Ok(self.workers.run(&id, delete).await.map(drop)?)
     }
 
-    /// Deletes the pairs that their container has left while no daemon ran, and releases their addresses. The runtime also
-    /// moves an interface out for a moment, so only `suspects` from the previous call are deleted.
-    pub async fn delete_abandoned_pairs(
-        &self,
-        suspects: &mut BTreeSet<String>,
-    ) -> Result<(), PairError> {
-        let before = std::mem::take(suspects);
-        let mut unused = task::run_blocking(LibnetworkVeth::unused).await?;
-        unused.retain(|(_, tag)| tag.pair_user().is_some());
-
-        for (pair, tag) in unused {
-            if before.contains(&pair) {
-                self.delete_pair(&pair).await?;
-                let reserved = self.steps.reserved_for(&tag.id()).await?;
-                self.steps.allocator.free(&tag.id(), &reserved).await;
-                tracing::info!(
-                    endpoint = pair,
-                    "removed an interface that its container has left"
-                );
-            } else {
-                suspects.insert(pair);
+    /// Returns a task that deletes the pairs that are in no container now, unless their runtime goes on with them. It has given up
+    /// one that its container left while no daemon ran. It also cannot go on if the previous daemon died while it created or
+    /// deleted one, because Docker repeats such a request without its body.
+    pub(super) async fn delete_inherited_pairs(self) -> impl Future<Output = ()> {
+        let unused = async || {
+            task::run_blocking(LibnetworkVeth::unused)
+                .await
+                .unwrap_or_default()
+        };
+        let has_user = |(_, tag): &(String, Option<IfaliasTag>)| {
+            tag.as_ref().and_then(IfaliasTag::pair_user).is_some()
+        };
+        let (abandoned, unfinished): (Vec<_>, _) = unused().await.into_iter().partition(has_user);
+        async move {
+            for (inherited, wait) in [(abandoned, ABANDONED_AFTER), (unfinished, UNFINISHED_AFTER)]
+            {
+                if inherited.is_empty() {
+                    continue;
+                }
+                tokio::time::sleep(wait).await;
+                let mut remaining = unused().await;
+                remaining.retain(|pair| inherited.contains(pair));
+                for (pair, tag) in remaining {
+                    if let Err(error) = self.discard_pair(&pair, tag.as_ref()).await {
+                        tracing::warn!(endpoint = pair, %error, "cannot remove an unused interface");
+                    }
+                }
             }
         }
+    }
+
+    /// Deletes a pair that its runtime has given up, and releases its address.
+    async fn discard_pair(&self, pair: &str, tag: Option<&IfaliasTag>) -> Result<(), PairError> {
+        self.delete_pair(pair).await?;
+        if let Some(id) = tag.map(IfaliasTag::id) {
+            let reserved = self.steps.reserved_for(&id).await?;
+            self.steps.allocator.free(&id, &reserved).await;
+        }
+        tracing::info!(
+            endpoint = pair,
+            "removed an interface that is in no container"
+        );
         Ok(())
     }
 }

@@ -77,7 +77,7 @@ impl Steps {
         let this = self.clone();
         // The script is rendered on the host's thread, so that an older one cannot replace a newer one.
         let loaded = self.host.call(move |host| {
-            host.publish_ports(this.render_ports());
+            host.publish_ports(PORTS, this.render_ports());
             Ok(())
         });
         // It fails only if the daemon is stopping.

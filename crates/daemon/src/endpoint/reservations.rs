@@ -4,6 +4,9 @@
 //! There are two kinds. A reservation for a veth pair that is about to be created ends with that
 //! pair. A *lasting* reservation, such as a network's gateway, has no interface of Weft's, and
 //! stays until the runtime gives it up.
+//!
+//! The first kind is also granted while the state cannot be written, because Docker does not repeat a start that has failed. The
+//! next daemon finds the address on the interface, or claims it again when the pair is created.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -30,6 +33,11 @@ pub enum PairError {
     Endpoint(#[from] EndpointError),
     #[error("address {0} is already in use on this host")]
     InUse(Ipv4Addr),
+    #[error(
+        "address {0} is this host's own in the network: choose another, or create the network with an --ip-range (in Compose ip_range) \
+         that has no fixed address"
+    )]
+    OfHost(Ipv4Addr),
     #[error("cannot generate an endpoint id: {0}")]
     Random(#[from] std::io::Error),
 }
@@ -72,7 +80,7 @@ impl Endpoints {
                 except: None,
             },
             is_container: true,
-            wait: WaitPolicy::Short,
+            wait: WaitPolicy::ShortEvenUnsaved,
         };
         let address = self.ask(allocate).await?.address();
         if let Some(tenant) = tenant {
@@ -86,6 +94,10 @@ impl Endpoints {
     /// Reserves the fixed address of a pair that does not exist yet.
     pub async fn reserve_fixed(&self, cidr: Ipv4Cidr) -> Result<(), PairError> {
         self.networks().check_fixed_address(cidr)?;
+        let holder = self.holder_of(cidr.address()).await?;
+        if holder.is_some_and(|holder| holder.id == EndpointId::Bridge) {
+            return Err(PairError::OfHost(cidr.address()));
+        }
         self.ask(claim(&new_id()?, cidr, true)).await?;
         self.steps.remember(Remember::Fixed(cidr.address())).await;
         Ok(())
@@ -95,6 +107,11 @@ impl Endpoints {
     /// another host; the caller repeats the request in case that use ends.
     pub async fn reserve_lasting(&self, cidr: Ipv4Cidr) -> Result<(), PairError> {
         let address = cidr.address();
+        // Every host of a network asks for its gateway, and they would all get one that the allocator does not manage yet.
+        if !self.networks().is_managed(address).await? {
+            return Ok(());
+        }
+
         let claim_request = self.ask(claim(&new_id()?, cidr, false));
         let claimed = match self.holder_of(address).await? {
             None => claim_request.await,
@@ -242,7 +259,11 @@ fn claim(id: &EndpointId, cidr: Ipv4Cidr, is_container: bool) -> Claim {
         cidr,
         is_container,
         no_error_on_unknown: false,
-        wait: WaitPolicy::Short,
+        // A lasting reservation is on no interface, where the next daemon could find it.
+        wait: match is_container {
+            true => WaitPolicy::ShortEvenUnsaved,
+            false => WaitPolicy::Short,
+        },
     }
 }
 

@@ -157,6 +157,8 @@ impl Endpoints {
         self.restore_names((&living, &adopted), store, keeps_extern_names)
             .await;
 
+        let inherited = self.clone().delete_inherited_pairs().await;
+        running.push(tasks.spawn("unused interfaces", inherited));
         let following = self.steps.table.clone().follow(self.steps.host.plugged());
         running.push(tasks.spawn("endpoint table", following));
         let scanning = expiry::keep_scanning(self.steps.clone(), self.workers.clone());

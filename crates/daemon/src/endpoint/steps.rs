@@ -6,9 +6,11 @@ mod add;
 mod admit;
 mod remove;
 
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use api::v1::access::WayBack;
 use dns_server::Dns;
 use host::{EndpointId, Outcome, Step};
 use ipam::Order;
@@ -70,6 +72,9 @@ impl Performed {
     }
 }
 
+/// How containers reply through other hosts' published ports, by the index of a container's port and the address of that host.
+type WaysBack = BTreeMap<(u32, Ipv4Addr), WayBack>;
+
 /// Everything that the steps use; cheap to clone.
 #[derive(Clone)]
 pub(super) struct Steps {
@@ -90,6 +95,7 @@ pub(super) struct Steps {
     pub(super) gate: Gate,
     /// What the name table was last told about IPv6.
     pub(super) published_ipv6: Arc<Mutex<Option<SetIpv6Addresses>>>,
+    pub(super) ways_back: Arc<Mutex<WaysBack>>,
     /// Limits how many interfaces are changed at once.
     permits: Arc<Semaphore>,
 }
@@ -130,6 +136,7 @@ impl Steps {
             dns,
             gc,
             gate,
+            ways_back: Arc::default(),
             published_ipv6: Arc::default(),
             permits: Arc::new(Semaphore::new(CONCURRENT_CHANGES_MAX)),
         }

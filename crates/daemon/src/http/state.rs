@@ -10,6 +10,7 @@ use plane::Plane;
 use platform::http::commands::Commands;
 use platform::store::Store;
 
+use crate::access::Access;
 use crate::cluster::driver::Handle;
 use crate::diagnostics::overview::Summaries;
 use crate::diagnostics::responder::Responder;
@@ -22,6 +23,7 @@ pub(crate) struct Api {
     pub(crate) driver: Handle,
     pub(crate) plane: Arc<Plane>,
     pub(crate) endpoints: Endpoints,
+    pub(crate) access: Arc<Access>,
     pub(crate) status: Arc<Collector>,
     pub(crate) peers: Arc<Responder>,
     pub(crate) directory: Arc<Directory>,

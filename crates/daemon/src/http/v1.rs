@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use api::ping::{Ping, PingRequest};
+use api::v1::access::{Access, Change};
 use api::v1::explain::{Explanation, Ports, PortsRequest, Request};
 use api::v1::hosts::{Acknowledge, Acknowledged, Host, Options};
 use api::v1::{PassphraseFound, PassphraseProof, Pulse, Rotation};
@@ -29,6 +30,10 @@ pub(super) fn routes() -> Router<Arc<Api>> {
         .route(
             "/settings",
             get(async |State(app): Shared| Json(app.settings.clone())),
+        )
+        .route(
+            "/access",
+            get(async |State(app): Shared| Json(app.access.describe().await)).post(change_access),
         )
         .route("/hosts", get(hosts))
         .route("/containers", get(containers))
@@ -63,6 +68,12 @@ async fn pulse(State(app): Shared) -> Answer<Pulse> {
     Ok(Json(Pulse {
         addresses: why_addresses_wait(&status),
     }))
+}
+
+async fn change_access(State(app): Shared, body: Body<Change>) -> Answer<Access> {
+    let changed = app.access.change(body?.0).await;
+    changed.map_err(|error| Refusal::bad(format!("{error:#}")))?;
+    Ok(Json(app.access.describe().await))
 }
 
 async fn hosts(State(app): Shared, Query(options): Query<Options>) -> Answer<Vec<Host>> {
@@ -128,13 +139,17 @@ async fn ping(State(app): Shared, body: Body<PingRequest>) -> Answer<Ping> {
 
 async fn explain(State(app): Shared, body: Body<Request>) -> Answer<Explanation> {
     let Json(request) = body?;
-    match explain::explain(&app.peers, &services(&app), &request).await {
+    let access = app.access.current();
+    match explain::explain(&app.peers, &services(&app), &access, &request).await {
         Ok(explanation) => Ok(Json(explanation)),
         Err(ExplainError::Stopped(error)) => Err(Refusal::stopping(&error)),
         Err(
             error @ (ExplainError::Unknown(_)
             | ExplainError::NotAttached(..)
             | ExplainError::NotRunning(..)
+            | ExplainError::NotPublished(_)
+            | ExplainError::NoClient(_)
+            | ExplainError::OptionsWithPort
             | ExplainError::Same(_)
             | ExplainError::NoIpv6
             | ExplainError::Ipv4Only(_)

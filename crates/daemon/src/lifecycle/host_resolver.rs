@@ -1,4 +1,5 @@
-//! Makes container names resolve on the host, by keeping the bridge's settings in systemd-resolved (`--dns-on-host`).
+//! Makes container names resolve on the host, by keeping the bridge's settings in systemd-resolved (`--dns-on-host`), and those
+//! of the networks that are exposed by name.
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
@@ -26,25 +27,47 @@ const REPORT_FROM: Duration = Duration::from_secs(4);
 
 /// Spawns the task that keeps the settings, or removes those of an earlier run.
 pub(super) fn start(api: &Api, config: &Config, tasks: &Tasks) -> Task {
-    let is_wanted = config
+    let is_set = config
         .dns
         .as_ref()
         .is_some_and(|options| options.is_on_host);
-    let dns = api.dns.clone().filter(|_| is_wanted);
+    let dns = api.dns.clone();
     let endpoints = api.endpoints.clone();
     let store = Arc::clone(&api.store);
     let bridge = api.bridge.clone();
+    let mut access = api.access.subscribe();
 
     tasks.spawn("host resolver", async move {
-        let link = bridge.clone();
-        task::run_blocking(move || record_or_revert(&store, &link, is_wanted)).await;
-        if let Some(dns) = dns {
-            maintain(&dns, &endpoints, &bridge).await;
+        loop {
+            let has_networks = !access.borrow_and_update().networks.is_empty();
+            let is_wanted = is_set || has_networks && linux::system::resolved::is_running();
+            let (store, link) = (Arc::clone(&store), bridge.clone());
+            task::run_blocking(move || record_or_revert(&store, &link, is_wanted)).await;
+
+            let maintaining = async {
+                match &dns {
+                    Some(dns) if is_wanted => {
+                        maintain(dns, is_set.then_some(&endpoints), &bridge).await
+                    }
+                    Some(dns) => dns.set_host_resolver_error(None),
+                    None => {}
+                }
+                // systemd-resolved may start after the daemon.
+                if has_networks {
+                    tokio::time::sleep(PERIOD).await
+                } else {
+                    std::future::pending().await
+                }
+            };
+            tokio::select! {
+                () = maintaining => {}
+                _ = access.changed(), if !is_set => {}
+            }
         }
     })
 }
 
-/// Records whether `--dns-on-host` is set, and removes Weft's settings if it no longer is.
+/// Records whether the settings are wanted, and removes them if they no longer are.
 fn record_or_revert(store: &Store, bridge: &str, is_wanted: bool) {
     let was_wanted = store.get(RECORD).ok().flatten() == Some(true);
     if was_wanted == is_wanted {
@@ -56,17 +79,16 @@ fn record_or_revert(store: &Store, bridge: &str, is_wanted: bool) {
     store.put_eventually(RECORD, &is_wanted);
 }
 
-async fn maintain(dns: &Dns, endpoints: &Endpoints, bridge: &str) {
-    let mut was_exposed = false;
+/// With `endpoints`, it also gives the host an address.
+async fn maintain(dns: &Dns, mut endpoints: Option<&Endpoints>, bridge: &str) {
     let mut retry = RETRY_MIN;
     loop {
         // The host is exposed only once, so that a later `weft hide` is not undone.
-        let exposed = if was_exposed {
-            Ok(())
-        } else {
-            expose(endpoints).await
+        let exposed = match endpoints {
+            Some(endpoints) => expose(endpoints).await,
+            None => Ok(()),
         };
-        was_exposed = exposed.is_ok();
+        endpoints.take_if(|_| exposed.is_ok());
         let outcome = match exposed {
             Ok(()) => route_domain(dns, bridge).await,
             failure => failure,

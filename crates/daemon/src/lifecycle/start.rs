@@ -47,6 +47,7 @@ pub fn run(config: Config, prepare_runtimes: PrepareRuntimes) -> anyhow::Result<
     tracing::info!("weave  {}", env!("CARGO_PKG_VERSION"));
     inherited::take_from_systemd();
     raise_open_file_limit();
+    crate::base::notify::socket()?;
     run_on_runtime(serve(config, prepare_runtimes))
 }
 

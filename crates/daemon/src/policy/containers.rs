@@ -31,7 +31,7 @@ use super::service::Service;
 use crate::base::config::Config;
 use crate::cluster::driver::Handle;
 use crate::endpoint::{
-    AddressError, Admission, Admitted, Candidate, ContainerAdmission, Decision, Endpoints,
+    AddressError, Admission, Admitted, Candidate, ContainerAdmission, Decision, Endpoints, Handover,
 };
 use crate::flows::Flows;
 use records::Records;
@@ -222,5 +222,10 @@ impl ContainerAdmission for ContainerPolicy {
     fn publish(&self, port: &str, ports: Vec<PublishedPort>) -> Decision<'_, ()> {
         let port = port.to_owned();
         self.decide(move |enforcer| enforcer.publish(&port, &ports))
+    }
+
+    fn leave(&self, port: &str) -> Decision<'_, Option<Handover>> {
+        let port = port.to_owned();
+        self.decide(move |enforcer| enforcer.leave(&port))
     }
 }

@@ -15,11 +15,11 @@ use tokio::sync::{mpsc, watch};
 use wire::PeerName;
 
 use crate::cluster::resolve;
-use crate::diagnostics::responder::{Responder, StorageRequest};
+use crate::diagnostics::responder::{ComposeRequest, Responder};
 use crate::directory::exchange;
 
-/// How many questions about storage may wait for their runtime.
-const STORAGE_QUESTIONS_MAX: usize = 16;
+/// How many questions about Compose projects may wait for their runtime.
+const COMPOSE_QUESTIONS_MAX: usize = 16;
 
 /// The other hosts; cheap to clone. A method fails only while the daemon stops.
 #[derive(Clone)]
@@ -50,10 +50,10 @@ impl Peers {
             .collect())
     }
 
-    /// Returns the questions of other hosts about this host's storage. Only the first caller gets any.
-    pub fn storage_questions(&self) -> mpsc::Receiver<StorageRequest> {
-        let (sender, questions) = mpsc::channel(STORAGE_QUESTIONS_MAX);
-        self.0.storage.get_or_init(|| sender);
+    /// Returns the questions of other hosts about this host's Compose projects. Only the first caller gets any.
+    pub fn compose_questions(&self) -> mpsc::Receiver<ComposeRequest> {
+        let (sender, questions) = mpsc::channel(COMPOSE_QUESTIONS_MAX);
+        self.0.compose.get_or_init(|| sender);
         questions
     }
 

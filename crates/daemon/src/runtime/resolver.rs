@@ -6,6 +6,7 @@ use dns_server::{ContainerId, ContainerView, Dns};
 use linux::container::resolver::ResolverSockets;
 use names::Hostname;
 use names::answer::Scope;
+use names::zone::LocalNetworks;
 
 /// The DNS server that containers use; cheap to clone.
 #[derive(Clone)]
@@ -50,6 +51,11 @@ impl Resolver {
     /// Replaces what the server knows of a container in which it listens.
     pub fn update_container(&self, id: ContainerId, view: ContainerView) {
         self.0.update_container(id, view);
+    }
+
+    /// Tells the server which names Docker's resolver has on the networks of other drivers.
+    pub fn set_local_networks(&self, local: LocalNetworks) {
+        self.0.set_local_networks(local);
     }
 
     /// Closes the sockets inside a container.

@@ -56,6 +56,7 @@ pub(crate) struct Status {
     pub(crate) dns: ServerStatus,
     pub(crate) runtimes: RuntimeStatus,
     pub(crate) networks: Vec<api::v1::status::NamedNetwork>,
+    pub(crate) access: api::v1::access::Access,
     /// The learned MAC addresses. Only [`Sources::read_full`] reads them.
     pub(crate) macs: Vec<LearnedMac>,
     /// Only [`Sources::read_for_metrics`] reads these.
@@ -246,6 +247,7 @@ pub(crate) struct Sources {
     pub(crate) runtimes: Vec<Arc<dyn StatusSource>>,
     pub(crate) networks: NamedNetworks,
     pub(crate) macs: Arc<GivenMacs>,
+    pub(crate) access: Arc<crate::access::Access>,
     /// What is suspicious about the passphrases or their files.
     pub(crate) passphrase_remarks: tokio::sync::watch::Receiver<Vec<String>>,
     pub(crate) has_started: AtomicBool,
@@ -326,6 +328,7 @@ impl Sources {
             dns: self.dns.as_ref().map_or_default(Dns::status),
             runtimes: self.runtimes(),
             networks: self.networks.summary().networks,
+            access: self.access.current(),
             macs: Vec::new(),
             totals: Totals::default(),
             unix_time: clock::unix_time(),
@@ -347,7 +350,13 @@ impl Sources {
             udp_ports: [port].into_iter().chain(vxlan).chain(wireguard).collect(),
             mtu_bytes: self.info.mtu_bytes,
             uptime: clock::now() - self.info.started,
-            endpoints: self.host.plugged().borrow().len(),
+            endpoints: self
+                .host
+                .plugged()
+                .borrow()
+                .iter()
+                .filter(|id| !id.is_client())
+                .count(),
             log_path: log
                 .filter(|path| path.is_file())
                 .map(|path| path.display().to_string()),
@@ -396,6 +405,7 @@ impl Sources {
         );
         found.extend(self.networks.summary().conditions);
         found.extend(self.macs.conditions());
+        found.extend(self.access.conditions());
         let remarks = self.passphrase_remarks.borrow().clone();
         found.extend(
             remarks

@@ -63,6 +63,7 @@ pub(crate) fn status(status: &Status) -> v1::Status {
             .map(|allocator| ipam(status, allocator)),
         dns: status.node.names.as_ref().map(|names| dns(status, names)),
         networks: status.networks.clone(),
+        access: status.access.clone(),
         passphrase_replaced: mesh.is_primary_replaced,
         secondary_passphrase: mesh
             .is_swapped

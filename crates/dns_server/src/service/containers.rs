@@ -1,12 +1,12 @@
 //! The server's sockets inside containers, and the queries that wait there for Docker's resolver
 //! (docs/internals/dns.md#the-server-inside-a-container).
 //!
-//! Each relayed query has a socket of its own. The message therefore passes unchanged, and only a query that reuses a
-//! recent source port can meet a conntrack entry for the port that Docker's resolver had before the Engine restarted.
+//! Each relayed query has a socket of its own, so the message passes unchanged.
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use linux::container::resolver::ResolverSockets;
@@ -28,6 +28,8 @@ pub struct ContainerId(pub u64);
 pub struct ContainerView {
     /// How its queries are resolved.
     pub scope: Scope,
+    /// The search domains in its `resolv.conf`, if they are known.
+    pub search_domains: Option<Vec<String>>,
     /// Its addresses on those networks.
     pub addresses: Vec<Ipv4Addr>,
     /// Whether its names are out of DNS for now. Docker's resolver would still give them to its neighbours on this host.
@@ -36,7 +38,7 @@ pub struct ContainerView {
 
 /// A container in which the server listens.
 pub(super) struct Container {
-    pub(super) sockets: ResolverSockets,
+    pub(super) sockets: Arc<ResolverSockets>,
     pub(super) view: ContainerView,
     /// The number of its queries in `relays`.
     relay_count: usize,
@@ -49,6 +51,7 @@ pub(super) struct Relay {
     pub(super) query: Vec<u8>,
     pub(super) socket: UdpSocket,
     deadline: Instant,
+    is_repeated: bool,
 }
 
 /// All containers in which the server listens.
@@ -70,7 +73,7 @@ impl Containers {
         view: ContainerView,
     ) {
         let container = Container {
-            sockets,
+            sockets: Arc::new(sockets),
             view: view.clone(),
             relay_count: 0,
         };
@@ -92,7 +95,7 @@ impl Containers {
     }
 
     /// Forgets a container and its waiting queries, and returns its sockets.
-    pub(super) fn remove(&mut self, id: ContainerId) -> Option<ResolverSockets> {
+    pub(super) fn remove(&mut self, id: ContainerId) -> Option<Arc<ResolverSockets>> {
         self.suspended.retain(|_, owner| *owner != id);
         self.relays.retain(|_, relay| relay.container != id);
         self.all.remove(&id).map(|container| container.sockets)
@@ -102,8 +105,8 @@ impl Containers {
         self.all.get(&id)
     }
 
-    pub(super) fn sockets(&self) -> impl Iterator<Item = &ResolverSockets> {
-        self.all.values().map(|container| &container.sockets)
+    pub(super) fn iter(&self) -> impl Iterator<Item = (ContainerId, &Container)> {
+        self.all.iter().map(|(id, container)| (*id, container))
     }
 
     /// Sends a query to Docker's resolver in its container. Returns its number, and the socket of the response.
@@ -128,8 +131,30 @@ impl Containers {
             query: query.to_vec(),
             socket,
             deadline: now + RELAY_TIMEOUT,
+            is_repeated: false,
         });
         Ok((self.last_relay_id, &relay.socket))
+    }
+
+    /// Sends a query again that has found the resolver's port closed, but only once. Returns whether it did.
+    ///
+    /// The resolver has another port after each start of the Engine. The conntrack entries of earlier queries still lead
+    /// to the old one, and a new socket meets such an entry if it happens to get the same source port.
+    pub(super) fn repeat_relay(&mut self, number: u64) -> bool {
+        let Some(relay) = self
+            .relays
+            .get_mut(&number)
+            .filter(|relay| !relay.is_repeated)
+        else {
+            return false;
+        };
+        relay.is_repeated = true;
+        self.all.get(&relay.container).is_some_and(|container| {
+            let forgotten = container.sockets.forget_flow(&relay.socket);
+            forgotten
+                .and_then(|()| relay.socket.send(&relay.query))
+                .is_ok()
+        })
     }
 
     pub(super) fn relay(&self, number: u64) -> Option<&Relay> {

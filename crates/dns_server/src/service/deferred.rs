@@ -58,6 +58,11 @@ impl<R> Deferred<R> {
         None
     }
 
+    /// Makes the queries due, because something that they may wait for has changed.
+    pub(super) fn retry_now(&mut self, now: Instant) {
+        self.retry_at = self.retry_at.map(|_| now);
+    }
+
     pub(super) const fn poll_timeout(&self) -> Option<Instant> {
         self.retry_at
     }

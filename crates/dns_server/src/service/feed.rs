@@ -1,21 +1,22 @@
 //! The message queue of the DNS server thread. The thread never waits for the senders.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::mpsc;
+use std::sync::{Weak, mpsc};
 
 use linux::container::resolver::ResolverSockets;
 use linux::socket::datagrams::ServerSocket;
-use names::ZoneChange;
 use names::answer::Scope;
 use names::upstream::ExchangeId;
-use names::zone::{LastSeen, Parts};
+use names::zone::{LastSeen, LocalNetworks, Parts};
+use names::{Hostname, Network, ZoneChange};
 use parking_lot::Mutex;
 use rustix::event::{EventfdFlags, eventfd};
 use tokio::sync::oneshot;
+use wire::PeerName;
 
 use super::containers::{ContainerId, ContainerView};
 use super::streams::Client;
@@ -31,18 +32,22 @@ pub(super) enum ServerCommand {
     Parts(Parts),
     /// Forget the names that have been gone for too long, and reply with those that are known.
     ReviewHistory(oneshot::Sender<LastSeen>),
+    /// Reply with the addresses in these subnets that have a name.
+    Named(
+        BTreeSet<wire::Ipv4Cidr>,
+        oneshot::Sender<BTreeSet<Ipv4Addr>>,
+    ),
+    /// Reply with the addresses of each of these names, unless names are still arriving.
+    Serving(
+        Vec<Hostname>,
+        oneshot::Sender<Vec<BTreeMap<Ipv4Addr, PeerName>>>,
+    ),
     /// Start listening on this socket.
     Listen(ServerSocket),
     /// Stop listening on this address.
     Close(SocketAddr),
-    /// Start listening on these sockets inside a container.
-    EnterContainer(ContainerId, ResolverSockets, ContainerView),
-    /// Replace what is known of that container.
-    UpdateContainer(ContainerId, ContainerView),
-    /// Close that container's sockets.
-    LeaveContainer(ContainerId),
-    /// Docker's resolver in a container has this response for the TCP client that waits under this number.
-    Relayed(ContainerId, u64, Vec<u8>),
+    /// A message about the sockets inside containers.
+    Container(ContainerCommand),
     /// Use these upstream resolvers.
     Servers(Vec<SocketAddr>),
     /// A query arrived over TCP.
@@ -60,6 +65,37 @@ pub(super) enum ServerCommand {
     Released(u64, bool),
     /// Stop reading queries, respond to those that have been read, and then drop this sender.
     Drain(mpsc::Sender<()>),
+}
+
+/// A message about the sockets inside containers.
+#[derive(Debug)]
+pub(super) enum ContainerCommand {
+    /// Start listening on these sockets inside a container.
+    Enter(ContainerId, ResolverSockets, ContainerView),
+    /// Replace what is known of that container.
+    Update(ContainerId, ContainerView),
+    /// Close that container's sockets.
+    Leave(ContainerId),
+    /// Docker's resolver in a container has this response for the TCP client that waits under this number.
+    Relayed(ContainerId, u64, Vec<u8>),
+    /// These are the names on the networks of other drivers.
+    LocalNetworks(LocalNetworks),
+    /// Reply with all containers, and with whether all names have arrived.
+    Plans(oneshot::Sender<(Vec<Plan>, bool)>),
+    /// Reply with the names to withhold from Docker's resolver, for a client with these networks and search domains.
+    Withheld(
+        Vec<Network>,
+        Option<Vec<String>>,
+        oneshot::Sender<Option<Vec<Vec<u8>>>>,
+    ),
+}
+
+/// A container whose fallback is to be prepared.
+#[derive(Debug)]
+pub(super) struct Plan {
+    pub(super) id: ContainerId,
+    pub(super) sockets: Weak<ResolverSockets>,
+    pub(super) view: ContainerView,
 }
 
 /// The pending messages. Changes are bounded by the number of live names; queries and exchanges are limited by their
@@ -95,6 +131,10 @@ impl Feed {
 
     pub(super) fn send(&self, command: ServerCommand) {
         self.put(|waiting| waiting.commands.push(command));
+    }
+
+    pub(super) fn send_about_container(&self, command: ContainerCommand) {
+        self.send(ServerCommand::Container(command));
     }
 
     fn put(&self, update: impl FnOnce(&mut Waiting)) {
@@ -157,7 +197,7 @@ mod tests {
             vec![ZoneChange::Added(AddressRecord {
                 hostname,
                 address,
-                origin: wire::PeerName::UNKNOWN,
+                origin: PeerName::UNKNOWN,
                 is_external: false,
             })]
         };

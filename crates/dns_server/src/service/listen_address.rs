@@ -73,17 +73,13 @@ pub(super) struct AddressWatcher {
 
 impl AddressWatcher {
     /// Creates the watcher for a server that is not listening yet.
-    pub(super) fn new(
-        dns: &Dns,
-        bridges: [String; 2],
-        listener_changes: mpsc::Sender<ListenerChange>,
-    ) -> Self {
+    pub(super) fn new(dns: &Dns, bridges: [String; 2]) -> Self {
         Self {
             options: Arc::clone(&dns.options),
             ipv6_prefix: dns.ipv6_prefix,
             bridges,
             feed: Arc::clone(&dns.feed),
-            listener_changes,
+            listener_changes: dns.listener_changes.clone(),
             published: Arc::clone(&dns.published),
             open: Vec::new(),
             unserved: Vec::new(),

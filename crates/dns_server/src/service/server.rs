@@ -55,6 +55,8 @@ pub(super) struct Config {
     pub(super) zone: Zone,
     /// Is notified when the zone has a name that it did not know.
     pub(super) new_name: Arc<Notify>,
+    /// Is notified when the containers' fallbacks may have to change.
+    pub(super) fallback_outdated: Arc<Notify>,
     pub(super) responder: Responder,
     pub(super) scopes: Scopes,
     pub(super) upstream_timeout: Duration,
@@ -149,6 +151,7 @@ impl Source {
 struct Server {
     zone: Zone,
     new_name: Arc<Notify>,
+    fallback_outdated: Arc<Notify>,
     responder: Responder,
     scopes: Scopes,
     deferred: Deferred<ReplyTo>,
@@ -212,6 +215,7 @@ pub(super) fn start(
         let Config {
             zone,
             new_name,
+            fallback_outdated,
             responder,
             scopes,
             upstream_timeout,
@@ -221,6 +225,7 @@ pub(super) fn start(
         let server = Server {
             zone,
             new_name,
+            fallback_outdated,
             responder,
             scopes,
             deferred: Deferred::new(),
@@ -333,6 +338,9 @@ impl Server {
         for change in self.changes.drain(..count) {
             self.zone.apply(change);
         }
+        if count > 0 {
+            self.fallback_outdated.notify_one();
+        }
 
         for command in std::mem::take(&mut self.commands) {
             match command {
@@ -347,24 +355,26 @@ impl Server {
                     // The daemon may be stopping.
                     let _ = reply.send(self.zone.review_history(clock::unix_time()));
                 }
+                ServerCommand::Serving(names, reply) => {
+                    self.apply_all_changes();
+                    if self.zone.is_complete() {
+                        let _ =
+                            reply.send(names.iter().map(|name| self.zone.serving(name)).collect());
+                    }
+                }
+                ServerCommand::Named(subnets, reply) => {
+                    self.apply_all_changes();
+                    let named = subnets
+                        .into_iter()
+                        .flat_map(|subnet| self.zone.named_in(subnet));
+                    let _ = reply.send(named.collect());
+                }
                 ServerCommand::Listen(socket) => self.listen(socket),
                 ServerCommand::Close(address) => {
                     self.listeners
                         .retain(|listener| listener.socket.local_address() != address);
                 }
-                ServerCommand::EnterContainer(id, sockets, view) => {
-                    self.enter_container(id, sockets, view);
-                }
-                ServerCommand::UpdateContainer(id, view) => self.containers.update(id, view),
-                ServerCommand::LeaveContainer(id) => {
-                    if let Some(sockets) = self.containers.remove(id) {
-                        self.unwatch_container(&sockets);
-                    }
-                }
-                ServerCommand::Relayed(id, stream, response) => {
-                    let response = self.containers.screen(id, response);
-                    self.reply(ReplyTo::Stream(stream, Client::Container(id)), response);
-                }
+                ServerCommand::Container(command) => self.handle_container_command(command, now),
                 ServerCommand::Servers(servers) => {
                     self.upstream.set_servers(&servers, now);
                     self.publish_upstream();
@@ -400,8 +410,8 @@ impl Server {
                 tracing::debug!(%error, "cannot stop reading DNS queries");
             }
         }
-        for sockets in self.containers.sockets() {
-            self.unwatch_container(sockets);
+        for (_, container) in self.containers.iter() {
+            self.unwatch_container(&container.sockets);
         }
         self.is_drained = true;
         self.drain = Some(Drain {

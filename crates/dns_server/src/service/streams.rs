@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::containers::{ContainerId, RELAY_TIMEOUT};
-use super::feed::{Feed, ServerCommand};
+use super::feed::{ContainerCommand, Feed, ServerCommand};
 
 /// The maximum number of jobs that wait for the task.
 pub(super) const JOBS_MAX: usize = 256;
@@ -169,7 +169,9 @@ impl Streams {
                         .ok()
                         .and_then(Result::ok);
                     let response = response.unwrap_or_else(|| server_failure(&message));
-                    feed.send(ServerCommand::Relayed(container, stream, response));
+                    feed.send_about_container(ContainerCommand::Relayed(
+                        container, stream, response,
+                    ));
                     None
                 });
             }

@@ -1,5 +1,7 @@
 //! The mounts of a Compose container, and the [`Storage`] that each stands for.
 
+use std::collections::BTreeMap;
+
 use serde::Deserialize;
 
 use super::{Service, Storage, without_final_slash};
@@ -22,6 +24,30 @@ pub struct Mount {
     pub host_path: Option<String>,
     /// Docker's name for it, if it is a volume of the driver `local` that exists already.
     pub local_volume: Option<String>,
+}
+
+/// A volume of the driver `local`, as Docker describes it.
+#[derive(Debug, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Volume {
+    mountpoint: String,
+    options: Option<BTreeMap<String, String>>,
+}
+
+impl Volume {
+    /// Returns the host's directory that has its files, also while no container runs. A volume on NFS or tmpfs has none.
+    pub fn directory(self) -> Option<String> {
+        let mut options = self.options.unwrap_or_default();
+        let is_bind = |flags: &String| {
+            flags
+                .split(',')
+                .any(|flag| flag == "bind" || flag == "rbind")
+        };
+        match options.remove("device") {
+            None => Some(self.mountpoint),
+            Some(device) => options.get("o").is_some_and(is_bind).then_some(device),
+        }
+    }
 }
 
 /// An item of `Mounts` in a container's description, and in a list of containers.
@@ -108,6 +134,26 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+
+    #[test]
+    fn only_a_volume_on_the_hosts_own_disk_has_a_directory() {
+        for (options, expected) in [
+            (json!(null), Some("/own")),
+            (
+                json!({ "type": "none", "o": "rw,bind", "device": "/mnt/db" }),
+                Some("/mnt/db"),
+            ),
+            (
+                json!({ "type": "nfs", "o": "addr=192.0.2.9", "device": ":/db" }),
+                None,
+            ),
+        ] {
+            let volume: Volume =
+                serde_json::from_value(json!({ "Mountpoint": "/own", "Options": options }))
+                    .unwrap();
+            assert_eq!(volume.directory().as_deref(), expected);
+        }
+    }
 
     #[test]
     fn dockers_mounts_have_the_names_of_the_file() {

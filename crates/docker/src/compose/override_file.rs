@@ -1,6 +1,6 @@
-//! A project's override file, to which `weft compose` appends a YAML document between two comment lines.
+//! One of a project's files, to which `weft compose` appends a YAML document between two comment lines.
 //!
-//! Compose reads only one override file by itself, so a second file would hide the user's. It merges the documents of
+//! Compose reads only one override file by itself, so a further file would hide the user's. It merges the documents of
 //! one file in their order.
 
 /// The start of the line before Weft's document.
@@ -10,7 +10,7 @@ const ADVICE: &str = ": do not edit from here to the end; put your own settings 
 /// The start of the line after Weft's document. The document's checksum follows.
 const END: &str = "# END weft compose ";
 
-/// The text of an override file without Weft's document.
+/// The text of a file without Weft's document.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OverrideFile<'a> {
     /// The user's lines above Weft's document.
@@ -43,6 +43,12 @@ impl<'a> OverrideFile<'a> {
         if !is_intact || has_settings(below) || split_at_line(below, BEGIN).is_some() {
             return Err(Edited);
         }
+
+        // A file that had no final line break has none with the document either.
+        let above = match above.strip_suffix(line_break(above)) {
+            Some(unended) if !end.ends_with('\n') && is_unended(unended) => unended,
+            Some(_) | None => above,
+        };
         Ok(Self {
             above,
             below,
@@ -63,14 +69,17 @@ impl<'a> OverrideFile<'a> {
     /// Returns the file's text with this document, which ends with a newline, in place of the former one.
     pub fn with_document(&self, document: &str) -> String {
         let Self { above, below, .. } = self;
-        let newline = if above.is_empty() || above.ends_with('\n') {
-            ""
-        } else {
-            "\n"
-        };
         let document = format!("---\n{document}");
         let checksum = checksum(&document);
-        format!("{above}{newline}{BEGIN}{ADVICE}\n{document}{END}{checksum}\n{below}")
+        let part = format!("{BEGIN}{ADVICE}\n{document}{END}{checksum}");
+
+        let line_break = line_break(above);
+        let part = part.replace('\n', line_break);
+        if is_unended(above) {
+            format!("{above}{line_break}{part}")
+        } else {
+            format!("{above}{part}{line_break}{below}")
+        }
     }
 
     /// Returns the file's text without Weft's document.
@@ -89,6 +98,20 @@ fn split_at_line<'a>(text: &'a str, start: &str) -> Option<(&'a str, &'a str, &'
         offset += line.len();
     }
     None
+}
+
+fn is_unended(text: &str) -> bool {
+    !text.is_empty() && !text.ends_with('\n')
+}
+
+/// Returns what ends the first line of a text.
+fn line_break(text: &str) -> &'static str {
+    match text.split_once('\n') {
+        Some((first, _)) if first.ends_with('\r') => "\r\n",
+        Some(_) => "\n",
+        None if text.ends_with('\r') => "\r\n",
+        None => "\n",
+    }
 }
 
 fn has_settings(text: &str) -> bool {
@@ -149,7 +172,7 @@ mod tests {
             prop_assert_eq!(&written(&second), &first);
 
             let kept = OverrideFile::parse(&second).unwrap().without_document();
-            prop_assert!(kept == own || kept == own + "\n");
+            prop_assert_eq!(kept, own);
         }
     }
 }

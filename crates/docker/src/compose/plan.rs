@@ -1,5 +1,5 @@
-//! What `weft compose` makes of a project: the YAML document that puts its networks on Weft, and hides the services of
-//! other hosts from Compose (docs/internals/compose.md#the-override).
+//! What `weft compose` makes of a project for one host: the file that puts its networks on Weft, and hides the services of
+//! other hosts from Compose (docs/internals/compose.md#the-files).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -7,14 +7,18 @@ use std::fmt::Write as _;
 use serde::Deserialize;
 use serde_json::{Map, Value};
 
-use super::{is_project, is_service};
+use super::placement::{DRIVER_VARIABLE, PlacementFile, ServiceHosts};
+use super::{HOST_LABEL, SEPARATE_LABEL, is_project, is_service};
+pub use crate::network::options::Refusal;
+use crate::network::options::{self, Bridges};
 
 /// The profile of the services that other hosts run. `scale: 0` would delete their containers and pull their images.
 const PROFILE: &str = "elsewhere";
-/// The top-level key by which Weft's document shows in the merged project.
-const MARK: &str = "x-weft";
-/// The prefix of the options of Docker's bridge driver.
-const BRIDGE_OPTION: &str = "com.docker.network.bridge.";
+/// The first line of a host's file.
+pub const HEADER: &str = "# Written by 'weft compose'. Do not edit it, but run that again when the project's services or networks change.\n";
+/// The service of a host that runs no other, because `up` fails without any. It has no container.
+const IDLE_NAME: &str = "weft-idle";
+const IDLE_SETTINGS: &str = "{ image: busybox, pull_policy: never, scale: 0, network_mode: none }";
 
 /// A project, as `docker compose config --format json` prints it.
 #[derive(Debug, Deserialize)]
@@ -25,8 +29,6 @@ pub struct Project {
     services: BTreeMap<String, ServiceDefinition>,
     #[serde(default)]
     networks: BTreeMap<String, NetworkDefinition>,
-    #[serde(rename = "x-weft")]
-    mark: Option<Value>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -40,6 +42,9 @@ struct ServiceDefinition {
     links: Vec<String>,
     volumes: Vec<VolumeUse>,
     volumes_from: Vec<String>,
+    profiles: Vec<String>,
+    labels: BTreeMap<String, String>,
+    deploy: Value,
 }
 
 #[derive(Debug, Deserialize)]
@@ -78,38 +83,33 @@ struct Ipam {
     config: Vec<Map<String, Value>>,
 }
 
-/// What a plan needs to know of the host.
+/// What a plan needs to know of a host.
 pub struct Host<'a> {
-    /// The services that it is to run.
-    pub services: &'a BTreeSet<String>,
+    /// Its name in the placement.
+    pub name: &'a str,
     /// The name of Weft's network driver.
     pub driver: &'a str,
-    /// The driver of each network that Docker has, by the network's name.
-    pub networks: &'a BTreeMap<String, String>,
+    /// The driver of each network that Docker has, by the network's name. It is known only on the host itself.
+    pub networks: Option<&'a BTreeMap<String, String>>,
+    /// Docker's settings for bridges.
+    pub bridges: &'a Bridges,
 }
 
 /// How a host runs its part of a project.
 #[derive(Debug, Default)]
 pub struct Plan {
-    /// The YAML for the override file.
+    /// The text of the host's file.
     pub document: String,
     /// The names of the Docker networks that span hosts.
     pub networks: Vec<String>,
-    /// The IPv4 subnets that the file gives those networks, each with its network's key. They must be in Weft's range.
+    /// The IPv4 subnets that the file gives those networks, each with its network's key.
     pub subnets: Vec<(String, String)>,
+    /// The services of this host.
+    pub services: BTreeSet<String>,
     /// The services of other hosts.
     pub elsewhere: BTreeSet<String>,
     /// What will not work as it does on one host.
     pub warnings: Vec<String>,
-}
-
-/// Why a project cannot be split in this way.
-#[derive(Debug, PartialEq, Eq)]
-pub struct Refusal {
-    /// What is wrong.
-    pub cause: String,
-    /// What to do.
-    pub hint: String,
 }
 
 impl Project {
@@ -118,36 +118,64 @@ impl Project {
         serde_json::from_slice(json)
     }
 
-    /// Returns whether Compose has read Weft's document.
-    pub const fn has_document(&self) -> bool {
-        self.mark.is_some()
+    /// Returns whether Compose has read a host's file.
+    pub fn is_placed(&self) -> bool {
+        let mut services = self.services.iter();
+        services.any(|(name, service)| name == IDLE_NAME || service.labels.contains_key(HOST_LABEL))
+    }
+
+    /// Returns the names of its services.
+    pub fn services(&self) -> impl Iterator<Item = &String> {
+        self.services.keys()
+    }
+
+    /// Returns the hosts that Swarm's constraints `node.hostname == HOST` give to services.
+    pub fn constraints(&self) -> ServiceHosts {
+        let of_service = |(name, service): (&String, &ServiceDefinition)| {
+            let constraints = service.deploy["placement"]["constraints"].as_array()?;
+            let (_, host) = constraints
+                .iter()
+                .filter_map(|constraint| constraint.as_str()?.split_once("=="))
+                .find(|(key, _)| key.trim().eq_ignore_ascii_case("node.hostname"))?;
+            Some((name.clone(), [host.trim().to_owned()].into()))
+        };
+        self.services.iter().filter_map(of_service).collect()
     }
 
     /// Plans a host's part. The project must have the services of all profiles, and lack Weft's former document.
-    pub fn plan(&self, host: &Host<'_>) -> Result<Plan, Refusal> {
-        self.check_names(host)?;
-        self.check_shared_namespaces(host)?;
+    pub fn plan(&self, placement: &PlacementFile, host: &Host<'_>) -> Result<Plan, Refusal> {
+        let own = placement.services_of(host.name);
+        self.check_names(&own)?;
+        self.check_shared_namespaces(&own)?;
 
-        let others = self
-            .services
-            .keys()
-            .filter(|name| !host.services.contains(*name));
+        let others = self.services.keys().filter(|name| !own.contains(*name));
         let mut plan = Plan {
-            document: format!(
-                "{MARK}: {}\n",
-                Value::from_iter(host.services.iter().cloned())
-            ),
+            document: HEADER.to_owned(),
             elsewhere: others.cloned().collect(),
+            services: own,
             ..Plan::default()
         };
 
         let mut services = String::new();
         for (name, service) in &self.services {
-            let settings = self.service_settings(name, service, host);
-            if !settings.is_empty() {
-                let _ = write!(services, "  {}:\n{settings}", quoted(name));
-            }
+            let hosts = placement.services.get(name).into_iter().flatten();
+            let label = match plan.services.contains(name) {
+                true => host.name.to_owned(),
+                false => Vec::from_iter(hosts.map(String::as_str)).join(","),
+            };
+            let _ = write!(
+                services,
+                "  {}:\n    labels: {{ {HOST_LABEL}: {} }}\n{}",
+                quoted(name),
+                quoted(&label),
+                self.service_settings(name, service, &plan.services, host)
+            );
         }
+        let has_profile = |name: &String| !self.services[name].profiles.is_empty();
+        if plan.services.iter().all(has_profile) {
+            let _ = writeln!(services, "  {IDLE_NAME}: {IDLE_SETTINGS}");
+        }
+
         let mut networks = String::new();
         for (key, network) in &self.networks {
             networks += &network.plan(key, host, &mut plan)?;
@@ -159,7 +187,7 @@ impl Project {
         }
 
         for (name, service) in &self.services {
-            if host.services.contains(name) {
+            if plan.services.contains(name) {
                 plan.warnings
                     .extend(self.warnings(name, service, &plan.elsewhere));
             }
@@ -167,7 +195,8 @@ impl Project {
         Ok(plan)
     }
 
-    fn check_names(&self, host: &Host<'_>) -> Result<(), Refusal> {
+    /// Fails unless the project has these services, and a name that DNS can have.
+    pub fn check_names(&self, services: &BTreeSet<String>) -> Result<(), Refusal> {
         if !is_project(&self.name) {
             return Err(Refusal {
                 cause: format!(
@@ -179,7 +208,7 @@ impl Project {
         }
 
         let is_known = |name: &&String| self.services.contains_key(*name) && is_service(name);
-        match host.services.iter().find(|name| !is_known(name)) {
+        match services.iter().find(|name| !is_known(name)) {
             None => Ok(()),
             Some(name) => Err(Refusal {
                 cause: format!("the project {} has no service {name:?}", self.name),
@@ -192,7 +221,7 @@ impl Project {
     }
 
     /// Fails if only one of two services that must be on one host is on this one.
-    fn check_shared_namespaces(&self, host: &Host<'_>) -> Result<(), Refusal> {
+    fn check_shared_namespaces(&self, own: &BTreeSet<String>) -> Result<(), Refusal> {
         for (name, service) in &self.services {
             let modes = [
                 ("network_mode", &service.network_mode),
@@ -209,13 +238,12 @@ impl Project {
             let mut ties = modes.chain(sources.map(|source| ("volumes_from", source)));
 
             let is_split = |other: &str| {
-                self.services.contains_key(other)
-                    && host.services.contains(name) != host.services.contains(other)
+                self.services.contains_key(other) && own.contains(name) != own.contains(other)
             };
             if let Some((key, other)) = ties.find(|(_, other)| is_split(other)) {
                 return Err(Refusal {
                     cause: format!("{name} names {other} in {key}, which works only within a host"),
-                    hint: format!("list both {name} and {other}, or neither"),
+                    hint: format!("give {name} and {other} the same hosts"),
                 });
             }
         }
@@ -223,15 +251,26 @@ impl Project {
     }
 
     /// Returns the lines under a service's name in the document.
-    fn service_settings(&self, name: &str, service: &ServiceDefinition, host: &Host<'_>) -> String {
+    fn service_settings(
+        &self,
+        name: &str,
+        service: &ServiceDefinition,
+        own: &BTreeSet<String>,
+        host: &Host<'_>,
+    ) -> String {
         let mut text = String::new();
-        if !host.services.contains(name) {
-            let _ = writeln!(text, "    profiles: !override [{PROFILE}]");
+        let has_profiles = !service.profiles.is_empty();
+        if !own.contains(name) {
+            // An included file can only add to a service's profiles, and so cannot hide a service that has some.
+            text += &match has_profiles {
+                true => "    scale: 0\n    deploy: { replicas: 0 }\n".to_owned(),
+                false => format!("    profiles: [{PROFILE}]\n"),
+            };
         }
 
+        let may_be_selected = own.contains(name) || has_profiles;
         let dependencies = service.depends_on.iter();
-        let remote = dependencies
-            .filter(|(other, _)| host.services.contains(name) && !host.services.contains(*other));
+        let remote = dependencies.filter(|(other, _)| may_be_selected && !own.contains(*other));
         let lines = remote.map(|(other, dependency)| {
             let condition = quoted(&dependency.condition);
             format!(
@@ -240,6 +279,18 @@ impl Project {
             )
         });
         push_section(&mut text, "depends_on", &String::from_iter(lines));
+
+        // Compose links only to containers that it has, but passes an external link on as it is.
+        let is_remote = |link: &&String| {
+            link.split_once(':').is_some_and(|(other, alias)| {
+                other != alias && own.contains(name) && !own.contains(other)
+            })
+        };
+        let links = service.links.iter().filter(is_remote);
+        let lines = links.map(|link| format!("      - {}\n", quoted(link)));
+        if service.network_mode.is_empty() {
+            push_section(&mut text, "external_links", &String::from_iter(lines));
+        }
 
         let with_ipv6 = service.networks.iter().filter(|(key, attachment)| {
             let has_address = attachment
@@ -251,8 +302,8 @@ impl Project {
                     .get(*key)
                     .is_some_and(|network| network.spans_hosts(host))
         });
-        let lines = with_ipv6
-            .map(|(key, _)| format!("      {}: {{ ipv6_address: !reset null }}\n", quoted(key)));
+        let lines =
+            with_ipv6.map(|(key, _)| format!("      {}: {{ ipv6_address: \"\" }}\n", quoted(key)));
         push_section(&mut text, "networks", &String::from_iter(lines));
         text
     }
@@ -266,13 +317,6 @@ impl Project {
     ) -> Vec<String> {
         let mut warnings = Vec::new();
 
-        for (other, alias) in service.links.iter().filter_map(|link| link.split_once(':')) {
-            if other != alias && elsewhere.contains(other) {
-                warnings.push(format!(
-                    "{name} will not find {other} by the link's name {alias}: add that name to the aliases of {other}"
-                ));
-            }
-        }
         if ["host", "bridge"].contains(&service.network_mode.as_str()) && !elsewhere.is_empty() {
             warnings.push(format!(
                 "{name} has network_mode {}, so it stays off Weft",
@@ -284,6 +328,7 @@ impl Project {
             .volumes
             .iter()
             .filter(|volume| volume.kind == "volume" && !volume.source.is_empty())
+            .filter(|_| !service.labels.contains_key(SEPARATE_LABEL))
         {
             let conflicts = |theirs: &VolumeUse| {
                 theirs.source == own.source && !(own.read_only && theirs.read_only)
@@ -295,8 +340,8 @@ impl Project {
             if let Some((other, _)) = others.find(|(_, other)| other.volumes.iter().any(conflicts))
             {
                 warnings.push(format!(
-                    "{name} shares the volume {} with {other}, which this host does not run; Weft will not start them on two \
-                     hosts unless the setting compose-shared names that volume",
+                    "{name} shares the volume {} with {other}, which runs on another host; Weft will not start both unless \
+                     their label {SEPARATE_LABEL} names that volume",
                     own.source
                 ));
             }
@@ -311,7 +356,7 @@ impl NetworkDefinition {
     }
 
     fn spans_hosts(&self, host: &Host<'_>) -> bool {
-        !self.is_external() && ["", "bridge", host.driver].contains(&self.driver.as_str())
+        !self.is_external() && ["", "bridge", "weft", host.driver].contains(&self.driver.as_str())
     }
 
     /// Adds a network to a plan, and returns its lines in the document.
@@ -320,7 +365,7 @@ impl NetworkDefinition {
             plan.warnings.extend(self.warning(host));
             return Ok(String::new());
         }
-        self.check_options(key)?;
+        self.check_options(key, host)?;
         plan.networks.push(self.name.clone());
 
         let mut pools = Vec::new();
@@ -335,19 +380,21 @@ impl NetworkDefinition {
             }
         }
 
-        let driver = quoted(host.driver);
-        let mut text = format!("  {}:\n    driver: {driver}\n", quoted(key));
-        let _ = if pools.is_empty() {
-            writeln!(text, "    ipam: !override {{ driver: {driver} }}")
-        } else {
-            writeln!(
-                text,
-                "    ipam: !override {{ driver: {driver}, config: {} }}",
-                Value::Array(pools)
-            )
+        let driver = format!("\"${{{DRIVER_VARIABLE}:-weft}}\"");
+        let config = match pools.is_empty() {
+            true => String::new(),
+            false => format!(", config: {}", Value::Array(pools)).replace('$', "$$"),
         };
+        let mut text = format!(
+            "  {}:\n    driver: {driver}\n    ipam: {{ driver: {driver}{config} }}\n",
+            quoted(key)
+        );
         if self.enable_ipv6 {
             text += "    enable_ipv6: false\n";
+            plan.warnings.push(format!(
+                "the network {key} loses enable_ipv6, its IPv6 subnet and each ipv6_address; its containers have IPv6 only \
+                 if all hosts have the setting ipv6-prefix"
+            ));
         }
         Ok(text)
     }
@@ -365,7 +412,12 @@ impl NetworkDefinition {
         let remedy = format!(
             "create it on each host with 'docker network create -d {weft} --ipam-driver {weft} {name}'"
         );
-        match host.networks.get(name) {
+        let Some(networks) = host.networks else {
+            return Some(format!(
+                "the external network {name} spans hosts only with Weft's driver; {remedy}"
+            ));
+        };
+        match networks.get(name) {
             // The second is the driver of the shared network, which spans hosts too.
             Some(driver) if driver == weft || driver == "weavemesh" => None,
             Some(driver) => Some(format!(
@@ -377,25 +429,15 @@ impl NetworkDefinition {
         }
     }
 
-    /// Fails if the network has an option of Docker's bridge that restricts traffic, which would silently stop working.
-    fn check_options(&self, key: &str) -> Result<(), Refusal> {
-        for (option, value) in &self.driver_opts {
-            let restricts = match option.strip_prefix(BRIDGE_OPTION) {
-                Some("enable_icc" | "enable_ip_masquerade") => {
-                    !["true", "1"].contains(&&*value.to_lowercase())
-                }
-                Some("host_binding_ipv4") => value != "0.0.0.0",
-                _ => false,
-            };
-            if restricts {
-                return Err(Refusal {
-                    cause: format!("the network {key} has the option {option}, which only Docker's bridge enforces"),
-                    hint: "remove it, and use 'internal: true', an address in 'ports', or Weft's container policy instead"
-                        .to_owned(),
-                });
-            }
-        }
-        Ok(())
+    /// Fails if the driver would refuse the network. Compose would notice that only after it has stopped the containers.
+    fn check_options(&self, key: &str, host: &Host<'_>) -> Result<(), Refusal> {
+        let mut given = self.driver_opts.clone();
+        // The driver checks the rules of network policy.
+        given.retain(|name, _| !name.starts_with("weft."));
+        options::check(&given, host.bridges).map_err(|Refusal { cause, hint }| Refusal {
+            cause: format!("the network {key} cannot span hosts: {cause}"),
+            hint,
+        })
     }
 }
 

@@ -2,6 +2,8 @@
 //!
 //! `suffix` is always `NETWORK.DOMAIN`.
 
+use std::collections::BTreeSet;
+
 use super::{Container, Endpoint};
 use crate::naming::SHORT_ID_CHARS;
 
@@ -39,6 +41,12 @@ impl Container {
             }
         }
         names
+    }
+
+    /// Returns the names that Docker's resolver has for an endpoint. Before version 25, the aliases are all of them but one.
+    pub(crate) fn docker_names(&self, endpoint: &Endpoint) -> BTreeSet<String> {
+        let listed = endpoint.dns_names.iter().chain(&endpoint.aliases).flatten();
+        listed.chain([&self.name]).cloned().collect()
     }
 
     /// For a container of `compose run`, returns the name of its service on a network. See

@@ -7,163 +7,140 @@
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Component, Path, PathBuf};
-use std::sync::Arc;
-use std::time::Duration;
 
 use api::v1::containers::{StorageName, StorageQuestion, StorageReply};
 use api::v1::query::Query;
 use docker::compose::mounts::Mount;
-use docker::compose::{Placement, Service, Storage, WORKING_DIR_LABEL};
-use futures_util::StreamExt as _;
+use docker::compose::{Service, WORKING_DIR_LABEL};
 use platform::task;
-use wire::quote::printable;
 
+use super::copies::refusal;
+use super::ledger::Place;
 use super::{Guard, Starting, listed_mounts};
-use crate::client::{DockerError, ListEntry};
+use docker::container::ListEntry;
+use docker_engine::client::DockerError;
 
-/// How long a host has to answer.
-const TIMEOUT: Duration = Duration::from_secs(4);
-/// How many hosts are asked at once.
-const CONCURRENT_MAX: usize = 64;
 /// The most volumes and directories in one question.
 const STORAGE_MAX: usize = 32;
 /// The most directory entries that are read of one volume or directory.
 const ENTRIES_MAX: usize = 2000;
+/// The size up to which the contents of two directories are compared.
+const COMPARED_BYTES_MAX: u64 = 16 << 20;
 
 /// What a volume or directory holds.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Contents {
+pub(super) struct Contents {
     /// The Unix time at which the newest of the files that were seen was written.
     newest_file: Option<i64>,
     /// The Unix time since which a file has been in its place, unchanged, for the longest (`ctime`).
     oldest_change: Option<i64>,
+    /// The Unix time of the last such change of anything but a directory.
+    pub(super) newest_change: Option<i64>,
+    /// The size of the files that were seen.
+    bytes: u64,
     /// Whether all files were seen.
     is_complete: bool,
 }
 
 /// Storage of a starting container that is new or empty.
-struct Fresh<'a> {
-    mount: &'a Mount,
+pub(super) struct Fresh<'a> {
+    pub(super) mount: &'a Mount,
     newest_file: Option<i64>,
 }
 
 impl Guard {
-    /// Fails if a service would start with new or empty storage, although a host that does not list the service has
-    /// data there. A container of `compose run` passes, because that is a way to copy the data in.
-    pub(super) async fn check_left_behind(&self, starting: &Starting<'_>) -> Result<(), String> {
-        let Service {
-            project,
-            name,
-            is_one_off,
-        } = starting.service;
-        if *is_one_off || starting.mounts.is_empty() {
-            return Ok(());
-        }
-        let fresh = self.fresh_storage(starting).await.unwrap_or_else(|error| {
-            tracing::warn!(%error, project, service = name, "cannot examine the storage of a starting container");
-            Vec::new()
-        });
+    /// Fails if a service would start with this storage, although another host has data there.
+    pub(super) async fn check_left_behind(
+        &self,
+        service: &Service,
+        fresh: &[Fresh<'_>],
+    ) -> Result<(), String> {
         if fresh.is_empty() {
             return Ok(());
         }
-
         let question = StorageQuestion {
-            project: project.clone(),
-            service: name.clone(),
+            project: service.project.clone(),
+            service: service.name.clone(),
             storage: fresh.iter().map(|fresh| name_of(fresh.mount)).collect(),
         };
-        let hosts = self
-            .peers
-            .reachable()
-            .await
-            .map_err(|error| error.to_string())?;
-        let requests = Vec::from_iter(hosts.into_iter().map(|(peer, label)| {
-            let reply =
-                self.peers
-                    .ask::<StorageReply>(peer, Query::Storage(question.clone()), TIMEOUT);
-            async move { (label, reply.await) }
-        }));
 
-        let mut replies = futures_util::stream::iter(requests).buffer_unordered(CONCURRENT_MAX);
-        while let Some((host, reply)) = replies.next().await {
-            let Some(reply) = reply else {
-                tracing::info!(
-                    host,
-                    project,
-                    service = name,
-                    "a host has not said whether it has the service's data"
-                );
-                continue;
-            };
-
+        for (_, host, reply) in self.ask_all::<StorageReply>(Query::Storage(question)).await {
             let mut compared = fresh.iter().zip(reply);
             if let Some((fresh, _)) = compared.find(|(fresh, theirs)| *theirs > fresh.newest_file) {
-                return Err(refusal(starting.service, &fresh.mount.storage, &host));
+                let storage = &fresh.mount.storage.name;
+                let why = format!("{storage} is new or empty here, but has files on {host}");
+                return Err(refusal(service, &why, &host));
             }
         }
         Ok(())
     }
 
-    async fn fresh_storage<'a>(
-        &self,
-        starting: &'a Starting<'_>,
-    ) -> Result<Vec<Fresh<'a>>, DockerError> {
-        let engine_root = self.docker.root_directory().await?;
+    /// Returns the storage of a starting container that is new or empty.
+    pub(super) async fn fresh_storage<'a>(&self, starting: &'a Starting<'_>) -> Vec<Fresh<'a>> {
         let mut fresh = Vec::new();
-
         for mount in starting.mounts.iter().take(STORAGE_MAX) {
-            let Some(path) = location(mount, &engine_root) else {
-                continue;
-            };
-            let Contents {
-                newest_file,
-                oldest_change,
-                is_complete,
-            } = self.examine(&path).await;
-            let is_new = match newest_file {
-                _ if !is_complete => false,
-                None => true,
-                Some(_) if mount.host_path.is_some() => false,
-                Some(_) => {
-                    let built = self.docker.image_time(starting.image).await?;
-                    newest_file <= built && built <= oldest_change
+            if let Some(path) = self.locate(mount).await {
+                let contents = self.examine(&path).await;
+                if self.is_fresh(mount, contents, starting.image).await {
+                    let newest_file = contents.newest_file;
+                    fresh.push(Fresh { mount, newest_file });
                 }
-            };
-            if is_new {
-                fresh.push(Fresh { mount, newest_file });
             }
         }
-        Ok(fresh)
+        fresh
     }
 
-    /// Answers the questions of other hosts, for as long as the daemon runs.
-    pub(crate) async fn answer_peers(self: Arc<Self>) {
-        let mut questions = self.peers.storage_questions();
-        while let Some((question, sender)) = questions.recv().await {
-            match self.answer(&question).await {
-                // The asker may have stopped waiting.
-                Ok(reply) => drop(sender.send(reply)),
-                Err(error) => tracing::debug!(%error, "cannot answer a question about storage"),
+    /// Returns whether a mount with these contents has nothing but what Docker has copied from the image with this id.
+    pub(super) async fn is_fresh(&self, mount: &Mount, contents: Contents, image: &str) -> bool {
+        match contents.newest_file {
+            _ if !contents.is_complete => false,
+            None => true,
+            Some(_) if mount.host_path.is_some() => false,
+            Some(_) => {
+                let built = self.view.engine().image_time(image).await.ok().flatten();
+                contents.newest_file <= built && built <= contents.oldest_change
             }
         }
     }
 
-    async fn answer(&self, question: &StorageQuestion) -> Result<StorageReply, DockerError> {
-        let service = Service {
-            project: question.project.clone(),
-            name: question.service.clone(),
-            is_one_off: false,
+    /// Returns the path of a mount on the host, unless a volume plugin or a file server keeps it.
+    pub(super) async fn locate(&self, mount: &Mount) -> Option<PathBuf> {
+        let path = match &mount.host_path {
+            Some(path) => path.clone(),
+            None => self
+                .view
+                .engine()
+                .volume(mount.local_volume.as_ref()?)
+                .await
+                .ok()?
+                .directory()?,
         };
-        if self.listing.placement(&service) == Placement::Here {
-            return Ok(Vec::new());
-        }
-        let engine_root = self.docker.root_directory().await?;
-        let containers = self.docker.all_containers().await?;
+        Some(path.into())
+    }
+
+    /// Answers another host's question.
+    pub(super) async fn newest_files(
+        &self,
+        question: &StorageQuestion,
+    ) -> Result<StorageReply, DockerError> {
+        let engine_root = self.view.engine().root_directory().await?;
+        let containers = self.view.containers().await?;
+        let places = self.ledger.lock().own_places();
 
         let mut reply = Vec::new();
         for wanted in question.storage.iter().take(STORAGE_MAX) {
             let mut newest_file = None;
-            if let Some(path) = find(wanted, &service.project, &containers, &engine_root) {
+            let is_wanted = |place: &&Place| {
+                (&place.project, &place.name, &place.owner)
+                    == (&question.project, &wanted.name, &wanted.owner)
+            };
+            let entered = places
+                .iter()
+                .find(is_wanted)
+                .map(|place| place.path.clone());
+            if let Some(path) =
+                entered.or_else(|| find(wanted, &question.project, &containers, &engine_root))
+            {
                 newest_file = self.examine(&path).await.newest_file;
             }
             reply.push(newest_file);
@@ -171,8 +148,21 @@ impl Guard {
         Ok(reply)
     }
 
-    async fn examine(&self, path: &Path) -> Contents {
-        let path = self.host_root.join(path.trim_prefix("/"));
+    /// Returns a directory's [fingerprint](api::v1::compose::DataCopy::fingerprint).
+    pub(super) async fn fingerprint(&self, path: &Path) -> Option<String> {
+        let contents = self.examine(path).await;
+        if !contents.is_complete || contents.bytes > COMPARED_BYTES_MAX {
+            return None;
+        }
+        if contents.bytes == 0 {
+            return Some(String::new());
+        }
+        let path = self.on_host(path);
+        task::run_blocking(move || Some(transfer::Inventory::of(&path).ok()?.fingerprint())).await
+    }
+
+    pub(super) async fn examine(&self, path: &Path) -> Contents {
+        let path = self.on_host(path);
         task::run_blocking(move || read_contents(path)).await
     }
 }
@@ -244,8 +234,10 @@ fn inside(directory: &Path, relative: &str) -> Option<PathBuf> {
 fn read_contents(root: PathBuf) -> Contents {
     let mut newest_file = None;
     let mut oldest_change = None;
+    let mut newest_change = None;
     let mut pending = vec![root];
     let mut count = 0;
+    let mut bytes = 0_u64;
 
     let mut walk = || {
         while let Some(directory) = pending.pop() {
@@ -262,7 +254,11 @@ fn read_contents(root: PathBuf) -> Contents {
                 let metadata = entry.metadata()?;
                 if metadata.is_dir() {
                     pending.push(entry.path());
-                } else if metadata.is_file() {
+                    continue;
+                }
+                newest_change = newest_change.max(Some(metadata.ctime()));
+                if metadata.is_file() {
+                    bytes = bytes.saturating_add(metadata.len());
                     newest_file = newest_file.max(Some(metadata.mtime()));
                     oldest_change = oldest_change.into_iter().chain([metadata.ctime()]).min();
                 }
@@ -275,19 +271,10 @@ fn read_contents(root: PathBuf) -> Contents {
     Contents {
         newest_file,
         oldest_change,
+        newest_change,
+        bytes,
         is_complete,
     }
-}
-
-fn refusal(service: &Service, storage: &Storage, host: &str) -> String {
-    let Service { project, name, .. } = service;
-    let storage = printable(&storage.name);
-    let host = printable(host);
-    format!(
-        "{name} would start without its data: {storage} is new or empty here, but has files on {host}. Copy them to this \
-         host and start {name} again. To start without them, remove them on {host}, or add {project}={storage} to Weft's \
-         setting compose-shared"
-    )
 }
 
 #[cfg(test)]

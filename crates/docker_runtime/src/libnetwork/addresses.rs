@@ -11,6 +11,7 @@ use wire::quote::printable;
 use super::drivers::{Answer, CallError, Plugin, read};
 use super::messages::{AddressRequest, Pool, RequestPool};
 use super::{Kind, named_pools};
+use crate::view::Start;
 
 /// How many times the driver proposes the default subnet for one network before it returns an error. Docker Engine
 /// repeats its request for as long as it rejects the proposed subnet.
@@ -23,9 +24,10 @@ impl Plugin {
             "GetCapabilities" => {
                 Ok(json!({ "RequiresMACAddress": false, "RequiresRequestReplay": false }))
             }
+            // The Engine does not compare a pool of the global address space with the host's routes.
             "GetDefaultAddressSpaces" => Ok(json!({
                 "LocalDefaultAddressSpace": if kind == Kind::Named { named_pools::ADDRESS_SPACE } else { "weavelocal" },
-                "GlobalDefaultAddressSpace": "weaveglobal"
+                "GlobalDefaultAddressSpace": if kind == Kind::Named { named_pools::ADDRESS_SPACE } else { "weaveglobal" }
             })),
             "RequestPool" => self.request_pool(kind, &read(body)?).await,
             "ReleasePool" => {
@@ -40,7 +42,7 @@ impl Plugin {
                 }
                 Ok(json!({}))
             }
-            "RequestAddress" => self.request_address(&read(body)?).await,
+            "RequestAddress" => self.request_address(kind, &read(body)?).await,
             "ReleaseAddress" => self.release_address(&read(body)?).await,
             _ => Err(CallError::Unknown),
         }
@@ -67,18 +69,22 @@ impl Plugin {
                     Some(_) => {
                         "leave out --ipv6: containers get their IPv6 addresses from Weft's --ipv6-prefix"
                     }
-                    None => "this network has no IPv6 addresses",
+                    None => {
+                        "leave out --ipv6: containers get IPv6 addresses if all hosts have Weft's setting ipv6-prefix"
+                    }
                 },
             ));
         }
 
         let networks = self.endpoints.networks();
         if kind == Kind::Named && request.pool.is_empty() {
-            networks
-                .check_subnet(None)
-                .await
-                .map_err(CallError::refused)?;
-            return named_pools::any_pool().map_err(CallError::refused);
+            self.check_new(None).await?;
+            let release = self.view.engine().release().await.ok().flatten();
+            let range = self
+                .setup
+                .range
+                .filter(|_| release >= Some(named_pools::ACCEPTS_RANGE));
+            return named_pools::any_pool(range).map_err(CallError::refused);
         }
 
         let parse_or = |text: &str, otherwise| match text {
@@ -95,11 +101,7 @@ impl Plugin {
         let range = parse_or(&request.sub_pool, subnet)?;
 
         if kind == Kind::Named {
-            self.check_unlisted(subnet)?;
-            networks
-                .check_subnet(Some(subnet))
-                .await
-                .map_err(CallError::refused)?;
+            self.check_new(Some(subnet)).await?;
         } else if let Some(other) = networks.overlapping(subnet)
             && other.subnet.prefix_len() <= subnet.prefix_len()
         {
@@ -130,13 +132,23 @@ impl Plugin {
         Pool::parse(text, self.default_subnet()?).map_err(CallError::Refused)
     }
 
-    async fn request_address(&self, request: &AddressRequest) -> Answer {
+    async fn request_address(&self, kind: Kind, request: &AddressRequest) -> Answer {
         let pool = match named_pools::gateway_of_pool(&request.pool) {
             Some(gateway) => self.chosen_pool(gateway).await?,
             None => self.pool(&request.pool)?,
         };
+        let is_creating = self.pools().is_creating(pool.subnet, clock::now());
+        let is_given = named_pools::gateway_of_pool(&request.pool).is_none();
+        if kind == Kind::Named && is_given && !is_creating && !request.is_gateway() {
+            self.join_if_outside(pool.subnet).await?;
+        }
+
+        let mut start = Start {
+            name: request.container_name().map(str::to_owned),
+            ..Start::default()
+        };
         let address = if request.address.is_empty() {
-            self.allocate(pool, request).await?
+            self.allocate(pool, &mut start).await?
         } else {
             let address: Ipv4Addr = request.address.parse().map_err(CallError::refused)?;
             if named_pools::gateway_of_pool(&request.pool).is_some()
@@ -148,14 +160,25 @@ impl Plugin {
             }
             self.claim(pool, address, request.is_gateway()).await?
         };
-        let cidr = pool.cidr(address).map(|cidr| cidr.to_string());
+        start.address = pool.cidr(address);
+        let cidr = start.address.map(|cidr| cidr.to_string());
+        self.starts.put(start);
         Ok(json!({ "Address": cidr, "Data": {} }))
     }
 
     /// Allocates any free address of the pool that is neither a gateway nor an auxiliary address.
-    async fn allocate(&self, pool: Pool, request: &AddressRequest) -> Result<Ipv4Addr, CallError> {
+    async fn allocate(&self, pool: Pool, start: &mut Start) -> Result<Ipv4Addr, CallError> {
         let subnet = Subnet::new(pool.range).map_err(CallError::refused)?;
-        let tenant = self.requester(request, pool, subnet).await;
+        let tenant = if start.name.is_some() {
+            self.view
+                .named_tenant(start, self.endpoints.enforces_policy())
+                .await
+        } else {
+            let tenancies = self.endpoints.tenancies(subnet).await;
+            self.view
+                .deduce_tenant(start, pool.subnet, &tenancies)
+                .await
+        };
         loop {
             let address = self
                 .endpoints
@@ -219,6 +242,7 @@ impl Plugin {
             return Ok(json!({}));
         }
         let address: Ipv4Addr = request.address.parse().map_err(CallError::refused)?;
+        self.starts.take(address);
         let pool = match named_pools::gateway_of_pool(&request.pool) {
             Some(gateway) => match self.subnet_of_pool(gateway).filter(|_| address != gateway) {
                 Some(subnet) => Pool {

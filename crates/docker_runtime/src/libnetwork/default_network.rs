@@ -12,8 +12,11 @@ use report::health::{Condition, Kind};
 use serde_json::{Map, Value, json};
 use wire::{Cidr, Ipv4Cidr};
 
-use crate::client::{DockerError, ListEntry};
-use crate::plugin_config::{DriverSetup, MULTICAST};
+use docker::network::options::MULTICAST;
+
+use crate::plugin_config::DriverSetup;
+use docker::container::ListEntry;
+use docker_engine::client::DockerError;
 
 const NAME: &str = "weave";
 /// How long an operator has after `docker network rm weave` to create a different network of that name.
@@ -87,16 +90,17 @@ impl DefaultNetwork {
 
     /// Creates the network unless it is among the Engine's `networks`.
     pub(super) async fn reconcile(&self, networks: &[Network]) -> Result<(), DockerError> {
-        let (Some(driver), Some(subnet)) = (self.setup.mesh_driver(), self.setup.default) else {
+        let (Some(driver), Some(subnet)) = (self.setup.options.mesh_driver(), self.setup.default)
+        else {
             return Ok(());
         };
-        let docker = &self.setup.docker;
+        let view = &self.setup.view;
         if let Some(network) = networks.iter().find(|network| network.name == NAME) {
             return self.check(network, &driver).await;
         }
 
         // A rootless Engine has a network namespace of its own, where it finds no interface that the driver creates.
-        if docker.is_rootless().await? || self.pause().is_some() {
+        if view.engine().is_rootless().await? || self.pause().is_some() {
             return Ok(());
         }
 
@@ -107,12 +111,16 @@ impl DefaultNetwork {
             "IPAM": { "Driver": driver, "Config": [{ "Subnet": subnet.to_string() }] },
             "Options": { MULTICAST: "true" },
         });
-        let created = docker.create_network(wanted.to_string().into_bytes()).await;
+        let created = view
+            .engine()
+            .create_network(wanted.to_string().into_bytes())
+            .await;
         created.inspect_err(|error| {
             self.state.lock().problem = Some(format!("cannot be created: {error}"))
         })?;
         tracing::info!("created the Docker network {NAME:?}");
-        self.check(&docker.network(NAME).await?, &driver).await
+        self.check(&view.describe_network(NAME).await?, &driver)
+            .await
     }
 
     /// Reports a subnet outside the allocation range, and reconnects the stopped containers if the network is new.
@@ -143,7 +151,7 @@ impl DefaultNetwork {
     /// containers refer to, and a driver cannot prevent that. Weft recreates the network with a new id, and containers
     /// that still have the old id would never start again.
     async fn reconnect_stopped(&self, network: &str) -> Result<(), DockerError> {
-        for container in self.setup.docker.all_containers().await? {
+        for container in self.setup.view.containers().await? {
             let is_outdated =
                 stored_network_id(&container).is_some_and(|id| !id.is_empty() && id != network);
             if is_outdated && is_stopped(&container) {
@@ -165,10 +173,10 @@ impl DefaultNetwork {
 
     /// Connects one container to `network`, with the endpoint settings that its user chose for the old network.
     async fn reconnect(&self, container: &str, network: &str) -> Result<(), DockerError> {
-        let docker = &self.setup.docker;
-        let described: Value = serde_json::from_slice(&docker.describe(container).await?)?;
+        let view = &self.setup.view;
+        let described = view.inspect_fully(container).await?;
         let request = connect_request(container, &described["NetworkSettings"]["Networks"][NAME]);
-        docker
+        view.engine()
             .connect_container(network, request.to_string().into_bytes())
             .await
     }
@@ -177,9 +185,11 @@ impl DefaultNetwork {
     /// Docker Engine waits for the driver of each network.
     pub(crate) async fn remove(&self) -> Result<Guests, DockerError> {
         self.state.lock().stopped_until = Some(clock::now() + PAUSE_AFTER_STOP);
-        let docker = &self.setup.docker;
-        let network = match docker.network(NAME).await {
-            Ok(network) if Some(&network.driver) == self.setup.mesh_driver().as_ref() => network,
+        let view = &self.setup.view;
+        let network = match view.describe_network(NAME).await {
+            Ok(network) if Some(&network.driver) == self.setup.options.mesh_driver().as_ref() => {
+                network
+            }
             Ok(_) | Err(DockerError::NoSuchNetwork(_)) => return Ok(Guests::default()),
             Err(error) => return Err(error),
         };
@@ -189,8 +199,8 @@ impl DefaultNetwork {
     /// Removes the named networks to which no container refers, and returns the names of the others.
     pub(crate) async fn remove_named(&self) -> Result<Vec<String>, DockerError> {
         let mut kept = Vec::new();
-        for network in self.setup.docker.networks().await? {
-            if Some(&network.driver) == self.setup.named_driver().as_ref()
+        for network in self.setup.view.networks().await? {
+            if Some(&network.driver) == self.setup.options.named_driver().as_ref()
                 && self.remove_if_unused(&network).await? != Guests::default()
             {
                 kept.push(network.name);
@@ -200,9 +210,9 @@ impl DefaultNetwork {
     }
 
     async fn remove_if_unused(&self, network: &Network) -> Result<Guests, DockerError> {
-        let docker = &self.setup.docker;
+        let view = &self.setup.view;
         let mut guests = Guests::default();
-        for container in docker.all_containers().await? {
+        for container in view.containers().await? {
             let mut networks = container
                 .network_settings
                 .iter()
@@ -223,7 +233,7 @@ impl DefaultNetwork {
         }
 
         if guests == Guests::default() {
-            docker.remove_network(&network.id).await?;
+            view.engine().remove_network(&network.id).await?;
         }
         Ok(guests)
     }

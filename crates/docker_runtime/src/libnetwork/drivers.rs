@@ -1,15 +1,15 @@
 //! The state of the libnetwork drivers, and the request handlers of the network driver.
 
-use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
 use daemon::runtime::{Confinement, Endpoints, WayOut};
-use linux::container::libnetwork_veth::{INSIDE_PREFIX, LibnetworkVeth};
+use docker::network::options::{self, Bridges, Options};
+use docker_engine::client::DockerError;
+use linux::container::libnetwork_veth::LibnetworkVeth;
 use parking_lot::{Mutex, MutexGuard};
 use platform::store::Store;
-use policy::containers::select_network_keys;
+use policy::containers::{resembles_key, select_network_keys};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
 use tokio::sync::Notify;
@@ -18,13 +18,14 @@ use wire::{Cidr, Ipv4Cidr};
 
 use super::Kind;
 use super::default_network::DefaultNetwork;
-use super::messages::{CreateEndpoint, CreateNetwork, EndpointRequest, RequestPool, multicast};
+use super::gateway_network::GatewayNetwork;
+use super::messages::{CreateEndpoint, CreateNetwork, EndpointRequest, RequestPool};
 use super::named_pools;
-use super::network_policies::{NetworkPolicies, NetworkPolicy};
 use super::own_rules::OwnRules;
 use super::pools::Pools;
 use crate::plugin_config::DriverSetup;
 use crate::sandboxes::Sandboxes;
+use crate::view::{EngineView, NetworkRecord, Rules, Start, Starts};
 
 /// Why a container with egress rules needs a DNS server of its own.
 const RESOLVER_OF_HOST: &str = "the container has egress rules, but Docker would look up any name for it from outside, where no rule \
@@ -38,15 +39,10 @@ pub(crate) struct Plugin {
     /// Wakes the reconciliation of networks.
     pub(super) pass_wanted: Notify,
     pub(super) setup: Arc<DriverSetup>,
-    /// Whether each known network has a multicast route, by network id.
-    pub(super) networks: Mutex<BTreeMap<String, bool>>,
-    /// Persists `networks`. At boot the Engine cannot be asked for them: it serves no requests until it has started
-    /// its containers, and those starts wait for this driver.
+    pub(super) view: Arc<EngineView>,
+    pub(super) starts: Starts,
+    pub(crate) gateway_network: Arc<GatewayNetwork>,
     pub(super) store: Arc<Store>,
-    /// The policy options of each Docker network.
-    pub(super) policies: Mutex<NetworkPolicies>,
-    /// The networks that span hosts by their names.
-    pub(super) named: Mutex<named_pools::Listed>,
     /// Held while the Engine's networks are listed.
     pub(super) listing_turn: tokio::sync::Mutex<()>,
     /// What Weft has put into the containers of named networks.
@@ -54,12 +50,7 @@ pub(crate) struct Plugin {
     /// The containers that have had rules of their own.
     pub(super) own_rules: OwnRules,
     pub(super) guard: Arc<crate::guard::Guard>,
-    /// Whether the reconciler has a subscription to the Engine's events.
-    pub(super) is_engine_serving: AtomicBool,
 }
-
-/// The name of the record that stores `networks`.
-pub(super) const NETWORKS: &str = "docker_networks";
 
 /// The reason why a driver call fails.
 #[derive(Debug)]
@@ -79,6 +70,16 @@ impl CallError {
 }
 
 pub(super) type Answer = Result<Value, CallError>;
+
+pub(super) fn unknown_network(error: DockerError) -> String {
+    format!("unable to find network info: {error}")
+}
+
+fn only_on_named_networks(option: &str) -> CallError {
+    CallError::Refused(format!(
+        "the option {option} needs a network of the driver weft: use one, or remove the option"
+    ))
+}
 
 pub(super) fn read<T: DeserializeOwned>(body: &[u8]) -> Result<T, CallError> {
     serde_json::from_slice(body).map_err(|error| CallError::Malformed(error.to_string()))
@@ -109,7 +110,7 @@ impl Plugin {
                 };
                 Ok(json!({ "Err": "", "Scope": scope, "ConnectivityScope": "" }))
             }
-            "CreateNetwork" => self.create_network(kind, &read(body)?),
+            "CreateNetwork" => self.create_network(kind, &read(body)?).await,
             "AllocateNetwork" => {
                 let request: Map<String, Value> = read(body)?;
                 Ok(json!({ "Options": request.get("Options") }))
@@ -117,22 +118,31 @@ impl Plugin {
             "FreeNetwork" => Ok(Value::Null),
             "DeleteNetwork" => {
                 let request: CreateNetwork = read(body)?;
-                self.change_networks(|all| all.remove(&request.network));
-                self.set_network_policy(&request.network, None);
                 self.leave_network(&request.network).await;
                 Ok(json!({}))
             }
-            "Leave" => Ok(json!({})),
+            "Leave" => {
+                let request: EndpointRequest = read(body)?;
+                let pair = LibnetworkVeth::new(&request.endpoint).map_err(CallError::refused)?;
+                let left = self.endpoints.leave_pair(&pair).await;
+                left.map(|()| json!({})).map_err(CallError::refused)
+            }
             "CreateEndpoint" => self.create_endpoint(kind, read(body)?).await,
             "DeleteEndpoint" => {
                 let request: EndpointRequest = read(body)?;
+                self.starts.take_endpoint(&request.endpoint);
                 let removed = self.endpoints.delete_pair(&request.endpoint).await;
                 self.sandboxes.leave(&request.endpoint).await;
                 removed.map_err(CallError::refused)?;
                 tracing::info!(endpoint = request.endpoint, "detached");
                 Ok(json!({}))
             }
-            "EndpointOperInfo" => Ok(json!({ "Err": "", "Value": {} })),
+            // From version 28 on, the Engine asks after each change of a container's networks, and before its program runs.
+            "EndpointOperInfo" => {
+                let request: EndpointRequest = read(body)?;
+                self.sandboxes.route_endpoint(&request.endpoint).await;
+                Ok(json!({ "Err": "", "Value": {} }))
+            }
             "Join" => self.join(read(body)?).await,
             // Docker Engine calls these for the one endpoint that has the container's gateway. A revocation names no
             // ports.
@@ -145,30 +155,41 @@ impl Plugin {
         }
     }
 
-    fn create_network(&self, kind: Kind, request: &CreateNetwork) -> Answer {
+    async fn create_network(&self, kind: Kind, request: &CreateNetwork) -> Answer {
         if kind == Kind::Named {
             self.check_pools(request.pools.as_deref().unwrap_or_default())?;
         }
-        let is_multicast = request.multicast().map_err(CallError::Refused)?;
-        let keys = select_network_keys(request.driver_options()).map_err(CallError::Refused)?;
-        request
-            .refuse_unknown_options()
-            .map_err(CallError::Refused)?;
+        let mut given = Options::from_iter(request.driver_options());
+        let keys = select_network_keys(given.clone()).map_err(CallError::Refused)?;
         self.endpoints
             .check_policy(&keys)
             .map_err(CallError::refused)?;
+        options::multicast(&given).map_err(CallError::Refused)?;
+        if self.mtu_in(&given).map_err(CallError::Refused)?.is_some() && kind != Kind::Named {
+            return Err(only_on_named_networks(options::MTU));
+        }
+        let record = NetworkRecord {
+            is_own: true,
+            is_internal: request.is_internal(),
+            options: given.clone(),
+            rules: Some(Rules { keys, slip: None }),
+            has_default_route: kind == Kind::Named,
+            ..NetworkRecord::default()
+        };
 
-        let is_internal = request.is_internal();
-        self.set_network_policy(
-            &request.network,
-            Some(NetworkPolicy {
-                keys,
-                is_internal,
-                slip: None,
-            }),
-        );
+        // A named network takes the place of a bridge, so the Engine's defaults for bridges count.
+        let bridges = match kind {
+            Kind::Named => self.gateway_network.outlook().await.map_err(|error| {
+                CallError::Refused(format!(
+                    "cannot read Docker's defaults for bridges: {error}"
+                ))
+            })?,
+            Kind::Mesh | Kind::Global => Bridges::default(),
+        };
+        given.retain(|name, _| !resembles_key(name));
+        options::check(&given, &bridges).map_err(CallError::refused)?;
 
-        self.record_network(&request.network, is_multicast);
+        self.view.note_created(&request.network, record);
         for subnet in request
             .pools
             .iter()
@@ -182,7 +203,7 @@ impl Plugin {
 
     /// Fails unless a named network has one pool, from its own IPAM driver. Each Engine would otherwise allocate on its own.
     fn check_pools(&self, pools: &[RequestPool]) -> Result<(), CallError> {
-        let driver = self.setup.named_driver().unwrap_or_default();
+        let driver = self.setup.options.named_driver().unwrap_or_default();
         match pools {
             [pool] if pool.address_space == named_pools::ADDRESS_SPACE => Ok(()),
             [] | [_] => Err(CallError::Refused(format!(
@@ -198,54 +219,39 @@ impl Plugin {
         self.pools.lock()
     }
 
-    pub(super) fn networks(&self) -> MutexGuard<'_, BTreeMap<String, bool>> {
-        self.networks.lock()
+    async fn network_record(&self, id: &str) -> Result<Arc<NetworkRecord>, String> {
+        self.view
+            .network_for_driver(id)
+            .await
+            .map_err(unknown_network)
     }
 
-    fn record_network(&self, network: &str, is_multicast: bool) {
-        self.change_networks(|all| all.insert(network.to_owned(), is_multicast));
-    }
-
-    fn change_networks(&self, change: impl FnOnce(&mut BTreeMap<String, bool>) -> Option<bool>) {
-        let mut networks = self.networks();
-        change(&mut networks);
-        self.store.put_eventually(NETWORKS, &*networks);
-    }
-
-    /// Returns whether a network has a multicast route. Asks Docker Engine if the network is not recorded.
-    pub(super) async fn is_multicast(&self, network: &str) -> Result<bool, CallError> {
-        let options = &self.setup.options;
-        if options.is_managed {
-            return Ok(options.multicast);
+    /// Returns what the earlier calls have learned of a joining container. After a restart, only the interface is left of that.
+    async fn resume_start(&self, request: &EndpointRequest) -> Start {
+        match self.starts.take_endpoint(&request.endpoint) {
+            Some(start) => start,
+            None => Start {
+                network: request.network.clone(),
+                endpoint: request.endpoint.clone(),
+                address: self.endpoints.address_of_pair(&request.endpoint).await,
+                ..Start::default()
+            },
         }
-        let known = self.networks().get(network).copied();
-        if let Some(is_multicast) = known {
-            return Ok(is_multicast);
-        }
-
-        let unknown = |error: &dyn Display| {
-            CallError::Refused(format!("unable to find network info: {error}"))
-        };
-        let described = self.setup.docker.describe_network(network).await;
-        let described = described.map_err(|error| unknown(&error))?;
-        let described: Value =
-            serde_json::from_slice(&described).map_err(|error| unknown(&error))?;
-
-        let options = described.get("Options").and_then(Value::as_object);
-        let is_multicast = options.map_or(Ok(false), multicast);
-        let is_multicast = is_multicast.map_err(CallError::Refused)?;
-        self.record_network(network, is_multicast);
-        Ok(is_multicast)
     }
 
     /// Returns the network policy settings of a new endpoint: the container's own options and those of its network.
     async fn confinement(&self, request: &CreateEndpoint) -> Result<Confinement, String> {
         let mut keys = request.policy_keys()?;
-        let network = self
-            .network_policy(&request.network, !keys.is_empty())
-            .await?;
-        network.check()?;
-        keys.extend(network.keys);
+        let mut network = self.network_record(&request.network).await?;
+        // Releases without policy refused to create a network with rules, but did not record whether it is internal.
+        if network.rules.is_none() && !keys.is_empty() {
+            network = self
+                .view
+                .network(&request.network)
+                .await
+                .map_err(unknown_network)?;
+        }
+        keys.extend(network.policy_keys()?);
         self.qualify_keys(&request.network, &mut keys);
 
         let options = self
@@ -269,7 +275,7 @@ impl Plugin {
     /// Sets the published ports of an endpoint to those in the request.
     async fn publish(&self, request: &EndpointRequest) -> Answer {
         let pair = LibnetworkVeth::new(&request.endpoint).map_err(CallError::refused)?;
-        let default_address = self.policies.lock().default_port_address;
+        let default_address = self.gateway_network.port_address();
         let ports = request.ports(default_address).map_err(CallError::Refused)?;
         let published = self.endpoints.publish_for_pair(&pair, ports).await;
         published.map(|()| json!({})).map_err(CallError::refused)
@@ -281,6 +287,10 @@ impl Plugin {
             .confinement(&request)
             .await
             .map_err(CallError::Refused)?;
+        let interface_name = request.interface_name().map_err(CallError::Refused)?;
+        if interface_name.is_some() && kind != Kind::Named {
+            return Err(only_on_named_networks(docker::interface::NAME));
+        }
         let Some(interface) = request.interface else {
             let error = "Not supported: creating an interface from within CreateEndpoint";
             return Err(CallError::refused(error));
@@ -313,6 +323,16 @@ impl Plugin {
             "attached"
         );
 
+        // The addresses of a global network are not from Weft's IPAM driver.
+        let earlier = address.and_then(|cidr| self.starts.take(cidr.address()));
+        self.starts.put(Start {
+            network: request.network,
+            endpoint: request.endpoint,
+            address,
+            interface_name,
+            ..earlier.filter(|_| kind != Kind::Global).unwrap_or_default()
+        });
+
         // Docker Engine rejects a MAC address in the response if it chose one itself.
         let reported_mac = given.map_or_else(|| mac.to_string(), |_| String::new());
 
@@ -338,26 +358,36 @@ impl Plugin {
     /// Admits a starting container, and tells the Engine which interface, gateways and routes to give it.
     async fn join(&self, request: EndpointRequest) -> Answer {
         let endpoint = LibnetworkVeth::new(&request.endpoint).map_err(CallError::refused)?;
-        let network = request.network.clone();
-        let is_multicast = self.is_multicast(&network).await?;
+        let network = self
+            .network_record(&request.network)
+            .await
+            .map_err(CallError::Refused)?;
+        let plugin = &self.setup.options;
+        let is_multicast = options::multicast(&network.options).map_err(CallError::Refused)?
+            || plugin.is_managed && plugin.multicast;
         if is_multicast {
             self.endpoints.note_multicast_route(&request.endpoint).await;
         }
 
         let joined = self.endpoints.join_pair(&endpoint, &request.sandbox).await;
         let (options, routing) = joined.map_err(CallError::refused)?;
-        let (entered, checked) = tokio::join!(
+        let mut start = self.resume_start(&request).await;
+        let has_gateway_network = routing.gateway.is_none() && !network.is_internal;
+        let takes_route = has_gateway_network && network.has_default_route;
+        let routed_address = start.address.filter(|_| takes_route);
+        let (entered, checked, gateways) = tokio::join!(
             self.enter_sandbox(&request),
-            self.check_start(&request, &options)
+            self.check_start(&mut start, &options, has_gateway_network),
+            self.gateways_for(routed_address)
         );
         entered.and(checked).map_err(CallError::Refused)?;
+        let gateways = takes_route.then_some(gateways);
+        let inside = self.prepare_inside((&request, &start), &network, gateways, is_multicast);
+        let inside = inside.await.map_err(CallError::Refused)?;
 
-        let named = self.named_network(&network);
-        let parts = named.map_or_default(|named| self.endpoints.networks().parts_of(named.subnet));
-        let on_link = parts
-            .into_iter()
-            .map(Cidr::from)
-            .chain(is_multicast.then_some(Cidr::MULTICAST_V4));
+        let subnet = self.subnet_of(&network);
+        let parts = subnet.map_or_default(|subnet| self.endpoints.networks().parts_of(subnet));
+        let on_link = parts.into_iter().map(Cidr::from).chain(inside.routes);
         let routes = Vec::from_iter(on_link.map(
             |subnet| json!({ "Destination": subnet.to_string(), "RouteType": 1, "NextHop": "" }),
         ));
@@ -366,7 +396,7 @@ impl Plugin {
         Ok(json!({
             "Err": "",
             "InterfaceName": {
-                "SrcName": endpoint.container_end_name(), "DstName": "", "DstPrefix": INSIDE_PREFIX
+                "SrcName": endpoint.container_end_name(), "DstName": "", "DstPrefix": inside.prefix
             },
             "Gateway": routing.gateway.map_or_default(|address| address.to_string()),
             "GatewayIPv6": routing.ipv6_gateway.map_or_default(|address| address.to_string()),

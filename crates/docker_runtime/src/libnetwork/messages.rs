@@ -4,14 +4,14 @@ use std::fmt;
 use std::net::{IpAddr, Ipv4Addr};
 
 use api::v1::endpoint::PublishedPort;
+use docker::interface;
 use docker::ports::DriverBinding;
-use policy::containers::{Keys, resembles_key, select_keys};
+use policy::containers::{Keys, select_keys};
 use serde::Deserialize;
 use serde_json::{Map, Value};
 use wire::Ipv4Cidr;
 use wire::quote::printable;
 
-use crate::plugin_config::MULTICAST;
 use crate::published_ports::published;
 
 /// The beginning of the names of Docker's own options.
@@ -64,6 +64,23 @@ impl CreateEndpoint {
         select_endpoint_keys(self.options.iter().flatten().map(as_texts).collect())
     }
 
+    /// Returns the name that the user has chosen for the interface.
+    pub(super) fn interface_name(&self) -> Result<Option<String>, String> {
+        let given = self
+            .options
+            .as_ref()
+            .and_then(|all| all.get(interface::NAME));
+        let Some(name) = given
+            .and_then(Value::as_str)
+            .filter(|name| !name.is_empty())
+        else {
+            return Ok(None);
+        };
+        linux::netlink::check_name(name)
+            .map_err(|error| format!("{error} in the option {}", interface::NAME))?;
+        interface::check_name(name).map(|()| Some(name.to_owned()))
+    }
+
     /// Returns whether Docker's resolver forwards the container's queries to the host's servers, from outside the
     /// container.
     pub(super) fn uses_resolver_of_host(&self) -> bool {
@@ -79,6 +96,11 @@ impl CreateEndpoint {
 /// Picks the options of network policy from those of an endpoint. Any other that is not Docker's own is an error.
 pub(crate) fn select_endpoint_keys(options: Keys) -> Result<Keys, String> {
     let keys = select_keys(options.clone(), false)?;
+    for name in options.keys() {
+        if let Some(meant) = interface::misspelt_option(name) {
+            return Err(format!("unknown option {}: write {meant}", printable(name)));
+        }
+    }
     refuse_unknown(
         options.keys().filter(|name| !keys.contains_key(*name)),
         "a container's driver options are its rules, such as weft.ingress",
@@ -215,45 +237,6 @@ impl CreateNetwork {
             .and_then(|options| options.get(INTERNAL));
         given.is_some_and(|value| *value == true || value == "true")
     }
-
-    /// Fails for an option that is neither one of policy nor that of multicast.
-    pub(super) fn refuse_unknown_options(&self) -> Result<(), String> {
-        let names = self.driver_options().map(|(name, _)| name);
-        refuse_unknown(
-            names.filter(|name| name != MULTICAST && !resembles_key(name)),
-            &format!("a network's options are {MULTICAST} and its rules, such as weft.egress"),
-        )
-    }
-
-    /// Returns whether the network is to have a multicast route.
-    pub(super) fn multicast(&self) -> Result<bool, String> {
-        let given = self.options.as_ref().and_then(|all| all.get(GENERIC));
-        given
-            .and_then(Value::as_object)
-            .map_or(Ok(false), multicast)
-    }
-}
-
-/// Returns whether a network's driver options turn multicast on.
-pub(super) fn multicast(options: &Map<String, Value>) -> Result<bool, String> {
-    let is_on = match options.get(MULTICAST) {
-        None => false,
-        Some(Value::Bool(is_on)) => *is_on,
-        Some(value) => {
-            let text = value.as_str().unwrap_or_default();
-            // These are the values that Weave Net accepts, following Go's syntax for booleans.
-            match text {
-                "" | "1" | "t" | "T" | "true" | "TRUE" | "True" => true,
-                "0" | "f" | "F" | "false" | "FALSE" | "False" => false,
-                _ => {
-                    return Err(format!(
-                        "unrecognized value {text:?} for option {MULTICAST}"
-                    ));
-                }
-            }
-        }
-    };
-    Ok(is_on)
 }
 
 /// An address pool: a network's subnet, and the range within it from which addresses are allocated automatically.
@@ -322,40 +305,15 @@ mod tests {
     }
 
     #[test]
-    fn the_multicast_option_is_parsed_and_an_invalid_value_refused() {
-        let asked = |value: &str| {
-            let text = format!(
-                r#"{{"NetworkID":"n","Options":{{"{GENERIC}":{{"{MULTICAST}":{value}}}}}}}"#
-            );
-            let request: CreateNetwork = serde_json::from_str(&text).expect("a request");
-            request.multicast()
-        };
-        for (value, expected) in [("\"\"", true), ("true", true), ("\"0\"", false)] {
-            assert_eq!(asked(value), Ok(expected));
-        }
-        let error = asked("\"zz\"").expect_err("nonsense");
-        assert_eq!(
-            error,
-            "unrecognized value \"zz\" for option works.weave.multicast"
-        );
-        let plain: CreateNetwork = serde_json::from_str(r#"{"NetworkID":"n"}"#).expect("a request");
-        assert_eq!(plain.multicast(), Ok(false));
-    }
-
-    #[test]
     fn an_unknown_option_is_refused_unless_it_is_dockers() {
         for (name, is_accepted) in [
-            ("com.docker.network.driver.mtu", true),
+            ("com.docker.network.endpoint.sysctls", true),
             ("works.weave.multicats", false),
             ("encrypted", false),
         ] {
             let options = json!({ name: "1" });
-            let network = json!({"NetworkID": "n", "Options": {GENERIC: options}});
             let other = json!({"EndpointID": "e", "Options": options});
             let results = [
-                CreateNetwork::deserialize(&network)
-                    .unwrap()
-                    .refuse_unknown_options(),
                 CreateEndpoint::deserialize(&other)
                     .unwrap()
                     .policy_keys()
@@ -364,7 +322,7 @@ mod tests {
             ];
             assert_eq!(
                 results.map(|result| result.is_ok()),
-                [is_accepted; 3],
+                [is_accepted; 2],
                 "{name}"
             );
         }

@@ -1,48 +1,46 @@
 //! The networks of the driver `weft`, which span all hosts that give them the same name (docs/internals/networks.md).
 
+use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
 
-use docker::network::{self, GATEWAY_NETWORK, Network};
+use docker::network::{self, Network};
+use docker_engine::client::DockerError;
 use host::DOCKER;
 use report::health::{Condition, Kind};
 use wire::Ipv4Cidr;
+use wire::quote::printable;
 
-use super::drivers::{CallError, Plugin};
+use super::drivers::{CallError, Plugin, unknown_network};
 use super::messages::Pool;
-use super::named_pools::{ANY_POOL, Entry, Listed, RECORD};
-use crate::client::DockerError;
+use super::named_pools::wanted;
+use crate::view::{NetworkRecord, Records};
 
-/// The option of a bridge network that says whether its containers reach each other.
-const ICC: &str = "com.docker.network.bridge.enable_icc";
+fn has_gateway(record: &NetworkRecord, gateway: Ipv4Addr) -> bool {
+    record
+        .pool
+        .as_ref()
+        .is_some_and(|pool| pool.gateway == Some(gateway))
+}
 
-/// A network of the driver `weft`.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct NamedNetwork {
-    pub(crate) name: String,
-    pub(crate) subnet: Ipv4Cidr,
-    pub(crate) is_internal: bool,
+fn has_subnet(record: &NetworkRecord, subnet: Ipv4Cidr) -> bool {
+    wanted(record).is_some_and(|wanted| wanted.subnet == Some(subnet))
 }
 
 impl Plugin {
-    /// Returns the network with this id, if it is one of the driver `weft`.
-    pub(crate) fn named_network(&self, id: &str) -> Option<NamedNetwork> {
-        let entry = self.named.lock().get(id).cloned()?;
-        Some(NamedNetwork {
-            subnet: self.endpoints.networks().subnet_of(&entry.name)?,
-            name: entry.name,
-            is_internal: entry.is_internal,
-        })
+    /// Returns the present subnet of a network, if it is one of the driver `weft`.
+    pub(super) fn subnet_of(&self, record: &NetworkRecord) -> Option<Ipv4Cidr> {
+        self.endpoints.networks().subnet_of(record.shared_name()?)
     }
 
     /// Returns the name of the network with this id, if it is one of the driver `weft`.
     pub(super) fn network_name(&self, id: &str) -> Option<String> {
-        self.named.lock().get(id).map(|entry| entry.name.clone())
+        self.view.recorded(id)?.shared_name().map(str::to_owned)
     }
 
     /// Returns the pool that a gateway identifies, with the subnet in which to allocate now.
     pub(super) async fn chosen_pool(&self, gateway: Ipv4Addr) -> Result<Pool, CallError> {
         let subnet = self
-            .join_network(|_, entry| entry.gateway == Some(gateway))
+            .join_network(|_, record| has_gateway(record, gateway))
             .await?;
         Ok(Pool {
             subnet,
@@ -50,34 +48,52 @@ impl Plugin {
         })
     }
 
-    /// Fails if another network of this Engine was given a subnet.
-    pub(super) fn check_unlisted(&self, subnet: Ipv4Cidr) -> Result<(), CallError> {
-        let listed = self.named.lock();
-        match listed
-            .values()
-            .find(|entry| entry.wanted().subnet == Some(subnet))
-        {
-            Some(entry) => Err(CallError::Refused(format!(
-                "the network {} has the subnet {subnet}: choose another, or leave it out",
-                wire::quote::printable(&entry.name)
-            ))),
-            None => Ok(()),
+    /// Joins the network of a pool outside the range, because the allocator manages its addresses only from then on.
+    pub(super) async fn join_if_outside(&self, subnet: Ipv4Cidr) -> Result<(), CallError> {
+        let is_inside = |range| wire::Cidr::from(range).overlaps(&subnet.into());
+        if !self.setup.range.is_some_and(is_inside) {
+            self.join_network(|_, record| has_subnet(record, subnet))
+                .await?;
         }
+        Ok(())
     }
 
-    /// Leaves a network that the Engine is removing, so that its subnet is free at once.
+    /// Fails unless this host can have another network, with this subnet or with one that Weft chooses.
+    pub(super) async fn check_new(&self, subnet: Option<Ipv4Cidr>) -> Result<(), CallError> {
+        if let Some(subnet) = subnet
+            && let Some((_, record)) = self
+                .view
+                .find_recorded(|_, record| has_subnet(record, subnet))
+        {
+            return Err(CallError::Refused(format!(
+                "the network {} has the subnet {subnet}: choose another, or leave it out",
+                printable(&record.name)
+            )));
+        }
+
+        let mut pending = self.view.records();
+        pending.retain(|_, record| record.has_default_route && self.subnet_of(record).is_none());
+        let checked = self.endpoints.networks().check_new(subnet, pending.len());
+        checked.await.map_err(CallError::refused)
+    }
+
+    /// Forgets a network that the Engine is removing. A named one is left, so that its subnet is free at once.
     pub(super) async fn leave_network(&self, id: &str) {
-        let Some(network) = self.named_network(id) else {
-            return;
+        let record = self.view.recorded(id);
+        let Some(subnet) = record.and_then(|record| self.subnet_of(&record)) else {
+            return self.view.note_removed(id);
         };
-        self.release_gateway(network.subnet).await;
+        self.release_gateway(subnet).await;
 
         let _turn = self.listing_turn.lock().await;
-        let mut listed = self.named.lock().clone();
-        listed.remove(id);
-        self.store.put_eventually(RECORD, &listed);
-        let names = listed.values().map(|entry| entry.name.clone()).collect();
-        *self.named.lock() = listed;
+        self.view.note_removed(id);
+        self.retain_networks(self.view.records()).await;
+    }
+
+    /// Leaves all named networks but these.
+    async fn retain_networks(&self, records: Records) {
+        let names = records.values().filter_map(|record| record.shared_name());
+        let names = names.map(str::to_owned).collect();
         if let Err(error) = self.endpoints.networks().retain(DOCKER, &names).await {
             tracing::debug!(%error, "cannot leave a removed network");
         }
@@ -85,11 +101,10 @@ impl Plugin {
 
     /// Returns the present subnet of the pool that a gateway identifies.
     pub(super) fn subnet_of_pool(&self, gateway: Ipv4Addr) -> Option<Ipv4Cidr> {
-        let listed = self.named.lock();
-        let entry = listed
-            .values()
-            .find(|entry| entry.gateway == Some(gateway))?;
-        self.endpoints.networks().subnet_of(&entry.name)
+        let (_, record) = self
+            .view
+            .find_recorded(|_, record| has_gateway(record, gateway))?;
+        self.subnet_of(&record)
     }
 
     /// Fails unless a network is isolated, and an endpoint's address is in it.
@@ -110,99 +125,83 @@ impl Plugin {
     /// Makes the network that `is_meant` accepts one of this host's, and returns its subnet.
     async fn join_network(
         &self,
-        is_meant: impl Fn(&str, &Entry) -> bool,
+        is_meant: impl Fn(&str, &NetworkRecord) -> bool,
     ) -> Result<Ipv4Cidr, CallError> {
         let find = || {
-            let listed = self.named.lock();
-            listed
-                .iter()
-                .find(|(id, entry)| is_meant(id, entry))
-                .map(|(_, entry)| entry.clone())
+            self.view
+                .find_recorded(|id, record| record.pool.is_some() && is_meant(id, record))
         };
         if find().is_none() {
-            let unknown =
-                |error| CallError::Refused(format!("unable to find network info: {error}"));
-            self.list_networks().await.map_err(unknown)?;
+            self.note_networks()
+                .await
+                .map_err(|error| CallError::Refused(unknown_network(error)))?;
         }
 
-        let entry = find().ok_or_else(|| {
-            let driver = self.setup.named_driver().unwrap_or_default();
+        let found = find();
+        let wanted = found.as_ref().and_then(|(_, record)| wanted(record)).ok_or_else(|| {
+            let driver = self.setup.options.named_driver().unwrap_or_default();
             CallError::Refused(format!(
                 "a network with the IPAM driver {driver} needs --driver {driver} or --subnet: create it again"
             ))
         })?;
-        let joined = self.endpoints.networks().join(entry.wanted()).await;
-        joined.map_err(CallError::refused)
+        self.endpoints
+            .networks()
+            .join(wanted)
+            .await
+            .map_err(CallError::refused)
     }
 
-    /// Returns the Engine's networks, after joining the new ones of this driver and leaving the removed ones. A chosen subnet
-    /// takes the place of the pool that Docker has.
-    pub(super) async fn list_networks(&self) -> Result<Vec<Network>, DockerError> {
+    /// Records and returns the Engine's networks, after leaving the removed ones.
+    async fn note_networks(&self) -> Result<Vec<Network>, DockerError> {
         // An older list must not be applied after a newer one.
         let _turn = self.listing_turn.lock().await;
-        let mut networks = self.setup.docker.networks().await?;
-        let driver = self.setup.named_driver();
-        let named = networks
+        let networks = self.view.networks().await?;
+        let mut before = self.view.note_list(&networks);
+        before.retain(|_, record| record.pool.is_some());
+
+        // The Engine stops listing a network before it tells the driver of the removal.
+        let removed = before
             .iter()
-            .filter(|network| Some(&network.driver) == driver.as_ref());
-        let listed = Listed::from_iter(
-            named.filter_map(|network| Some((network.id.clone(), Entry::of(network)?))),
-        );
-        let before = std::mem::replace(&mut *self.named.lock(), listed.clone());
-        if before != listed {
-            self.store.put_eventually(RECORD, &listed);
+            .filter(|(id, _)| self.view.recorded(id).is_none());
+        for subnet in Vec::from_iter(removed.filter_map(|(_, record)| self.subnet_of(record))) {
+            self.release_gateway(subnet).await;
         }
 
         // A network that was removed and created again may have other settings, so it is left first.
-        let shared = self.endpoints.networks();
-        let lasting = listed.iter().filter(|(id, entry)| {
-            before.contains_key(*id) || before.values().all(|former| former.name != entry.name)
-        });
-        let names = lasting.map(|(_, entry)| entry.name.clone()).collect();
-        if let Err(error) = shared.retain(DOCKER, &names).await {
-            tracing::debug!(%error, "cannot leave a removed network");
-        }
+        let former_names = BTreeSet::from_iter(before.values().map(|record| &record.name));
+        let mut lasting = self.view.records();
+        lasting
+            .retain(|id, record| before.contains_key(id) || !former_names.contains(&record.name));
+        self.retain_networks(lasting).await;
+        Ok(networks)
+    }
 
-        let mut conditions = Vec::from_iter(open_gateway(&networks).filter(|_| !listed.is_empty()));
-        for (id, entry) in &listed {
-            if (!before.contains_key(id) || shared.subnet_of(&entry.name).is_none())
-                && let Err(error) = shared.join(entry.wanted()).await
-            {
-                let name = wire::quote::printable(&entry.name);
-                let evidence = format!("the network {name} cannot be used: {error}");
-                conditions.push(Condition::new(Kind::NetworkConflict, evidence).about(&name));
-            }
-        }
-        conditions.extend(self.stranded_conditions());
-        *self.setup.network_conditions.lock() = conditions;
+    /// Returns the Engine's networks, after joining the new ones of this driver. A chosen subnet takes the place of the pool that
+    /// Docker has. The conditions are those of networks that cannot be joined.
+    pub(super) async fn list_networks(
+        &self,
+    ) -> Result<(Vec<Network>, Vec<Condition>), DockerError> {
+        let mut networks = self.note_networks().await?;
+        let records = self.view.records();
+        let shared = self.endpoints.networks();
+        let all = records.values().filter_map(|record| wanted(record));
+        let new = Vec::from_iter(all.filter(|wanted| !shared.has_joined(wanted)));
+        let refused = shared.join_all(&new).await.into_iter();
+        let conditions = Vec::from_iter(refused.map(|(name, error)| {
+            let name = printable(&name);
+            let evidence = format!("the network {name} cannot be used: {error}");
+            Condition::new(Kind::NetworkConflict, evidence).about(&name)
+        }));
 
         for network in &mut networks {
-            if listed
-                .get(&network.id)
-                .is_some_and(|entry| entry.pool == ANY_POOL)
+            if let Some(record) = records.get(&network.id)
+                && wanted(record).is_some_and(|wanted| wanted.subnet.is_none())
             {
-                let subnet = shared.subnet_of(&network.name);
+                let subnet = self.subnet_of(record);
                 network.ipam.config =
                     subnet.map(|subnet| vec![network::Pool::of(subnet.to_string())]);
             }
         }
-        Ok(networks)
+        Ok((networks, conditions))
     }
-}
-
-/// Returns the condition if containers can reach each other on the network that gives them their default route.
-fn open_gateway(networks: &[Network]) -> Option<Condition> {
-    let gateway = networks
-        .iter()
-        .find(|network| network.name == GATEWAY_NETWORK)?;
-    let option = gateway
-        .options
-        .as_ref()
-        .and_then(|options| options.get(ICC));
-    let is_closed =
-        option.is_some_and(|value| ["false", "f", "0"].contains(&value.to_lowercase().as_str()));
-    let evidence = format!(
-        "{GATEWAY_NETWORK} was created without {ICC}=false, so the containers of all networks reach each other there"
-    );
-    (!is_closed).then(|| Condition::new(Kind::NetworksNotIsolated, evidence))
 }

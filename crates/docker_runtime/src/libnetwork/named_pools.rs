@@ -1,74 +1,50 @@
 //! How the pools of the driver `weft` lead to their networks.
 //!
 //! Docker Engine tells a driver no network's name, and asks for the subnet before the network exists. So the pool is
-//! `0.0.0.0/0`, and a random gateway identifies it. The Engine's list of networks leads from that to the name, and the name to
-//! the subnet.
+//! Weft's whole range, and a random gateway in 0.0.0.0/8 identifies it. The Engine's list of networks leads from that to the
+//! name, and the name to the subnet.
 
-use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 
 use daemon::runtime::WantedNetwork;
-use docker::network::Network;
 use host::DOCKER;
 use platform::random;
-use policy::containers::resembles_key;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
+use wire::Ipv4Cidr;
 
-/// The name of the record that stores [`Listed`]. At boot the Engine cannot be asked.
-pub(super) const RECORD: &str = "docker_named_networks";
+use crate::view::{NamedPool, NetworkRecord};
+
 /// The address space of this driver's pools.
 pub(super) const ADDRESS_SPACE: &str = "weftlocal";
 /// What precedes the gateway in the id of a pool whose subnet Weft chooses.
 const POOL_PREFIX: &str = "weft-";
-/// The pool that the Engine is given in place of the subnet.
-pub(super) const ANY_POOL: &str = "0.0.0.0/0";
+/// The first Engine that is known to accept the range although the host has routes into it. An older one would ask again
+/// without end, unless the pool is `0.0.0.0/0`.
+pub(super) const ACCEPTS_RANGE: (u32, u32) = (28, 0);
 
-/// The driver's networks as the Engine last listed them, by id.
-pub(super) type Listed = BTreeMap<String, Entry>;
-
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Entry {
-    pub(super) name: String,
-    /// The subnet as Docker has it.
-    pub(super) pool: String,
-    pub(super) gateway: Option<Ipv4Addr>,
-    pub(super) is_internal: bool,
-    /// A hash of the rules, and of `is_internal`.
-    settings: u32,
-}
-
-impl Entry {
-    pub(super) fn of(network: &Network) -> Option<Self> {
-        let pool = network.ipam.config.as_ref()?.first()?;
-        let mut rules = network.options.clone().unwrap_or_default();
-        rules.retain(|key, _| resembles_key(key));
-        Some(Self {
-            name: network.name.clone(),
-            pool: pool.subnet.clone(),
-            gateway: pool.gateway(),
-            is_internal: network.internal,
-            settings: WantedNetwork::hash_settings(&rules, network.internal),
-        })
-    }
-
-    pub(super) fn wanted(&self) -> WantedNetwork<'_> {
-        WantedNetwork {
-            runtime: DOCKER,
-            name: &self.name,
-            subnet: self.pool.parse().ok().filter(|_| self.pool != ANY_POOL),
-            settings: self.settings,
-        }
-    }
+/// Returns what this host wants of a network, if that has the driver `weft`.
+pub(super) fn wanted(record: &NetworkRecord) -> Option<WantedNetwork<'_>> {
+    let NamedPool {
+        pool,
+        gateway,
+        settings,
+    } = record.pool.as_ref()?;
+    let is_chosen = gateway.is_some_and(|gateway| gateway.octets()[0] == 0);
+    Some(WantedNetwork {
+        runtime: DOCKER,
+        name: &record.name,
+        subnet: pool.parse().ok().filter(|_| !is_chosen),
+        settings: *settings,
+    })
 }
 
 /// Returns the response to a request for a pool without a subnet.
-pub(super) fn any_pool() -> std::io::Result<Value> {
+pub(super) fn any_pool(range: Option<Ipv4Cidr>) -> std::io::Result<Value> {
     let [a, b, c] = random::bytes()?;
     let gateway = Ipv4Addr::new(0, a | 1, b, c);
     Ok(json!({
         "PoolID": format!("{POOL_PREFIX}{gateway}"),
-        "Pool": ANY_POOL,
+        "Pool": range.map_or_else(|| "0.0.0.0/0".to_owned(), |range| range.to_string()),
         "Data": { "com.docker.network.gateway": format!("{gateway}/0") }
     }))
 }

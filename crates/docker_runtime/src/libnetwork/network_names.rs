@@ -1,7 +1,7 @@
 //! The driver's part in the names of named networks (docs/internals/dns.md#networks).
 
-use daemon::runtime::OwnNames;
-use docker::compose::Service;
+use std::collections::BTreeMap;
+
 use docker::container::Container;
 use names::Network;
 use policy::containers::{Keys, has_rule_list, qualify_rules};
@@ -10,12 +10,6 @@ use super::drivers::Plugin;
 use super::messages::EndpointRequest;
 
 impl Plugin {
-    /// Returns `NETWORK.DOMAIN`, with which the names on a network end, if the network with this id is a named one.
-    pub(crate) fn name_suffix(&self, network: &str) -> Option<String> {
-        let name = self.network_name(network)?;
-        Some(format!("{}.{}", Network::suffix(&name), self.setup.domain))
-    }
-
     /// Makes the short names in an endpoint's rules those of its network, if that is a named one.
     pub(super) fn qualify_keys(&self, network: &str, keys: &mut Keys) {
         let Some(name) = self.network_name(network) else {
@@ -49,37 +43,14 @@ impl Plugin {
         let networks = endpoints.filter_map(|endpoint| {
             Some((endpoint.id.clone(), self.network_name(&endpoint.network)?))
         });
+        let networks = BTreeMap::from_iter(networks);
+        let is_member = !networks.is_empty();
         self.sandboxes
-            .reconcile(container, networks.collect(), container.is_suspended())
+            .reconcile(container, networks, container.is_suspended())
             .await;
-    }
-
-    /// Returns the names that follow from a starting container's name and its Compose service, on a network with this
-    /// suffix. They are in DNS at once, as in Docker's, unless the container `may_be_suspended`.
-    pub(super) fn early_network_names(
-        &self,
-        (name, service): (&str, Option<&Service>),
-        suffix: &str,
-        may_be_suspended: bool,
-    ) -> OwnNames {
-        let mut names = OwnNames {
-            hostnames: vec![format!("{name}.{suffix}")],
-            is_suspended: may_be_suspended,
-            ..OwnNames::default()
-        };
-        if let Some(service) = service {
-            let in_project = |name| service.qualify(name, &self.setup.domain);
-            names.hostnames.push(in_project(name));
-            let of_service = [
-                format!("{}.{suffix}", service.name),
-                in_project(&service.name),
-            ];
-            if service.is_one_off {
-                names.withheld.extend(of_service);
-            } else {
-                names.hostnames.extend(of_service);
-            }
+        if is_member {
+            let order = self.order_of(&container.endpoints).await;
+            self.sandboxes.reorder(&container.sandbox_path, order).await;
         }
-        names
     }
 }

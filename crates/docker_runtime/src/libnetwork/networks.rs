@@ -1,4 +1,4 @@
-//! Reconciliation of Docker's networks: the default network, reserved addresses, and abandoned interfaces.
+//! Reconciliation of Docker's networks: the default network and reserved addresses.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,10 +12,12 @@ use tokio::sync::mpsc;
 use wire::Ipv4Cidr;
 
 use super::drivers::Plugin;
-use crate::client::{DockerError, Event};
+use docker_engine::client::{DockerError, Event};
 
-/// The minimum time for which an interface must be out of its container to count as abandoned.
-const ABANDONED_AFTER: Duration = Duration::from_secs(4);
+/// The least time between two searches for removed containers that had rules.
+const SWEEP_PAUSE: Duration = Duration::from_secs(4);
+/// With this many containers in a network, one more or less needs no pass.
+const CROWD_MIN: usize = 8;
 
 impl Plugin {
     /// Schedules a reconciliation pass over the networks.
@@ -27,11 +29,21 @@ impl Plugin {
     pub(crate) fn handle_event(&self, event: &Event) {
         match event {
             Event::NetworkCreated => {}
-            Event::NetworkRemoved { name } => self.default_network.handle_removed(name),
+            Event::NetworkRemoved { name, .. } => self.default_network.handle_removed(name),
             Event::NetworksPruned => self.default_network.handle_pruned(),
-            Event::Connected { network, .. } | Event::Disconnected { network } => {
-                let is_own = self.networks().contains_key(network);
-                if !is_own && !self.pools().foreign_networks.contains(network) {
+            Event::Connected { network, .. } | Event::Disconnected { network, .. } => {
+                let is_own = self
+                    .view
+                    .recorded(network)
+                    .is_some_and(|record| record.is_own);
+                let mut pools = self.pools();
+                // A pass lists all containers, only to learn whether the network has just one.
+                let is_crowded = pools.member_counts.get_mut(network).is_some_and(|count| {
+                    *count =
+                        count.saturating_sub(matches!(event, Event::Disconnected { .. }).into());
+                    *count >= CROWD_MIN
+                });
+                if (is_crowded || !is_own) && !pools.foreign_networks.contains(network) {
                     return;
                 }
             }
@@ -45,20 +57,6 @@ impl Plugin {
         self.request_pass();
     }
 
-    /// Records the options of a network that Weave Net may have created. The Engine can be asked now, but not while it
-    /// starts its containers at the next boot.
-    pub(crate) async fn remember_network(&self, network: &str) {
-        if let Err(error) = self.is_multicast(network).await {
-            tracing::debug!(network, ?error, "cannot read the options of a network");
-        }
-    }
-
-    /// Records whether Docker Engine serves requests.
-    pub(crate) fn set_engine_serving(&self, is_serving: bool) {
-        self.is_engine_serving
-            .store(is_serving, std::sync::atomic::Ordering::Relaxed);
-    }
-
     /// Runs a reconciliation pass now and whenever one is requested. `starting` is dropped after the first pass, which
     /// lets the daemon's start continue.
     pub(crate) async fn reconcile_networks(
@@ -66,7 +64,6 @@ impl Plugin {
         starting: mpsc::Sender<()>,
     ) -> Result<(), !> {
         let mut starting = Some(starting);
-        let mut suspects = BTreeSet::new();
         let mut next_sweep = clock::now();
         let mut has_found_stranded = false;
         loop {
@@ -75,12 +72,9 @@ impl Plugin {
             }
 
             if clock::now() >= next_sweep {
-                next_sweep = clock::now() + ABANDONED_AFTER;
-                if let Err(error) = self.own_rules.forget_removed(&self.setup.docker).await {
+                next_sweep = clock::now() + SWEEP_PAUSE;
+                if let Err(error) = self.own_rules.forget_removed(&self.view).await {
                     tracing::debug!(%error, "cannot list Docker's containers");
-                }
-                if let Err(error) = self.endpoints.delete_abandoned_pairs(&mut suspects).await {
-                    tracing::warn!(%error, "cannot remove abandoned interfaces");
                 }
             }
 
@@ -98,25 +92,38 @@ impl Plugin {
         }
     }
 
-    /// Reconciles once: records the networks' policies, creates the network `weave`, and reserves addresses.
+    /// Reconciles once: records the networks, creates the network `weave`, and reserves addresses.
     async fn pass(&self) -> Result<(), DockerError> {
         self.pools().begin_listing(clock::now());
-        let mut networks = self.list_networks().await?;
-        self.note_policies(&networks);
+        let (mut networks, mut conditions) = self.list_networks().await?;
+        self.note_ignored_options(&networks);
+        let has_named = self
+            .view
+            .find_recorded(|_, record| record.pool.is_some())
+            .is_some();
+        conditions.extend(self.gateway_network.conditions(has_named).await);
+        conditions.extend(self.stranded_conditions());
+        *self.setup.network_conditions.lock() = conditions;
 
         let Some(driver) = self
             .setup
+            .options
             .mesh_driver()
             .filter(|_| self.setup.default.is_some())
         else {
             return Ok(());
         };
         let default = self.default_network.reconcile(&networks).await;
-        let drivers = Vec::from_iter([driver].into_iter().chain(self.setup.named_driver()));
+        let drivers = Vec::from_iter(
+            [driver]
+                .into_iter()
+                .chain(self.setup.options.named_driver()),
+        );
         networks.retain(|network| drivers.contains(&network.ipam.driver));
         let divided = divided_subnets(&networks, self.setup.default);
         self.endpoints.set_aside(divided).await;
-        self.note_sole_members(&networks).await;
+        let member_counts = self.view.note_sole_members(&networks).await;
+        self.pools().member_counts = member_counts;
         default.and(self.reserve_addresses(&networks, &drivers).await)
     }
 
@@ -156,16 +163,10 @@ impl Plugin {
         let foreign: BTreeSet<String> = foreign.map(|network| network.id.clone()).collect();
         self.pools().foreign_networks.clone_from(&foreign);
         for id in foreign {
-            let members = self
-                .setup
-                .docker
-                .network(&id)
-                .await?
-                .containers
-                .unwrap_or_default();
+            let members = self.view.members(&id).await?;
             wanted.extend(
                 members
-                    .values()
+                    .iter()
                     .filter_map(|member| member.address.parse::<Ipv4Cidr>().ok()),
             );
         }

@@ -12,7 +12,9 @@ use policy::containers::Options;
 use serde::{Deserialize, Serialize};
 use wire::quote::printable;
 
-use crate::client::{Docker, DockerError};
+use docker_engine::client::DockerError;
+
+use crate::view::EngineView;
 
 /// The name of the record that stores the memberships.
 const RECORD: &str = "docker_own_rules";
@@ -71,14 +73,14 @@ impl OwnRules {
     }
 
     /// Forgets the containers that Docker Engine no longer has.
-    pub(super) async fn forget_removed(&self, docker: &Docker) -> Result<(), DockerError> {
+    pub(super) async fn forget_removed(&self, view: &EngineView) -> Result<(), DockerError> {
         // A container that is recorded during the request may be missing from the list, so it is no candidate.
         let mut removed = self.memberships.lock().clone();
         if removed.is_empty() {
             return Ok(());
         }
 
-        let listed = docker.all_containers().await?;
+        let listed = view.containers().await?;
         let existing = BTreeSet::from_iter(listed.into_iter().map(|container| container.id));
         removed.retain(|membership| !existing.contains(&membership.container_id));
 

@@ -22,6 +22,8 @@ pub(super) struct Pools {
     pub(super) reserved: BTreeSet<Ipv4Addr>,
     /// The ids of the networks that combine Weft's IPAM driver with another network driver.
     pub(super) foreign_networks: BTreeSet<String>,
+    /// How many containers each network has at least, by its id.
+    pub(super) member_counts: BTreeMap<String, usize>,
 }
 
 impl Pools {

@@ -2,55 +2,43 @@
 //! labels, because Docker has dropped them, or because the container has a second network. It also asks the guard of Compose
 //! projects.
 //!
-//! Docker Engine tells a driver neither a container's labels nor its other networks, and an inspection of the
-//! container blocks until its start is complete. This module therefore reads the list of the network's members and the
-//! list of all containers, which do not block.
+//! At boot the Engine serves no requests until its containers run. They then start unchecked, and reconciliation checks
+//! them afterwards.
 
-use std::sync::atomic::Ordering;
-use std::time::Duration;
-
-use daemon::runtime::OwnNames;
+use docker::compose::Service;
 use docker::compose::mounts::MountPoint;
-use docker::compose::{LISTED_LABEL, Service};
-use docker::container::HEALTH_LABEL;
-use docker::network::{Member, Network};
+use docker::container::ListEntry;
+use docker_engine::client::DockerError;
+use docker_engine::labels::{labels_for_policy, select_labels};
 use host::PairUser;
 use policy::Direction;
 use policy::containers::{EGRESS, INGRESS, Options, second_network_refusal};
 use report::health::advice::Advice;
 use report::health::{Condition, Kind};
-use wire::Cidr;
 use wire::quote::printable;
 
 use super::drivers::Plugin;
-use super::messages::EndpointRequest;
-use super::network_policies::{NetworkPolicy, forbids_other_drivers};
-use crate::client::{DockerError, ListEntry};
-use crate::labels::{labels_for_policy, select_labels};
-
-/// How long the check waits for a sign of life from an Engine that has not served Weft yet. At boot, the Engine serves
-/// no requests until its containers run. They then start unchecked, and reconciliation checks them afterwards.
-const BOOT_TIMEOUT: Duration = Duration::from_millis(500);
-
-/// A container that is joining one of Weft's networks.
-struct Joining {
-    network: Network,
-    member: Member,
-    container: ListEntry,
-}
+use super::network_policies::forbids_other_drivers;
+use crate::view::Start;
 
 impl Plugin {
-    /// Checks a joining container, whose interface has these options, and records its name.
+    /// Checks a joining container, whose interface has these options, and prepares the gateway network if it `needs_gateway`.
     pub(super) async fn check_start(
         &self,
-        request: &EndpointRequest,
+        start: &mut Start,
         options: &Options,
+        needs_gateway: bool,
     ) -> Result<(), String> {
-        if !self.can_ask_engine().await {
-            return Ok(());
+        if !self.view.answers().await {
+            return if needs_gateway {
+                self.gateway_network.check_at_boot()
+            } else {
+                Ok(())
+            };
         }
+        self.gateway_network.prepare(needs_gateway).await?;
 
-        match self.find_refusal(request, options).await {
+        match self.find_refusal(start, options).await {
             Ok(refusal) => refusal.map_or(Ok(()), Err),
             Err(error) if forbids_other_drivers(options) => Err(format!(
                 "cannot check the container's other networks: {error}"
@@ -62,65 +50,33 @@ impl Plugin {
         }
     }
 
-    async fn can_ask_engine(&self) -> bool {
-        if self.setup.options.is_managed {
-            return false;
-        }
-        if self.is_engine_serving.load(Ordering::Relaxed) {
-            return true;
-        }
-        let ping = tokio::time::timeout(BOOT_TIMEOUT, self.setup.docker.ping());
-        matches!(ping.await, Ok(Ok(())))
-    }
-
-    /// Finds the container of an endpoint, and records its name for policy and flows. That is done now, because a
-    /// short-lived container leaves the network before it can be inspected.
-    async fn find_joining(
-        &self,
-        request: &EndpointRequest,
-    ) -> Result<Option<Joining>, DockerError> {
-        let docker = &self.setup.docker;
-        let mut network = docker.network(&request.network).await?;
-        let mut members = network.containers.take().unwrap_or_default().into_values();
-        let Some(member) = members.find(|member| member.endpoint == request.endpoint) else {
-            return Ok(None);
-        };
-        if self.endpoints.has_admission() {
-            self.endpoints
-                .name_pair(&request.endpoint, member.name.clone())
-                .await;
-        }
-
-        let container = docker.find_by_name(&member.name).await?;
-        Ok(container.map(|container| Joining {
-            network,
-            member,
-            container,
-        }))
-    }
-
     /// Returns why a joining container must not start. If it may, and policy is on, this registers its names.
     async fn find_refusal(
         &self,
-        request: &EndpointRequest,
+        start: &mut Start,
         options: &Options,
     ) -> Result<Option<String>, DockerError> {
-        let Some(Joining {
-            network,
-            member,
-            container,
-        }) = self.find_joining(request).await?
-        else {
+        self.view.identify(start).await?;
+        // Policy and flows get the name now, because a short-lived container leaves the network before it can be inspected.
+        if let Some(name) = start
+            .name
+            .clone()
+            .filter(|_| self.endpoints.has_admission())
+        {
+            self.endpoints.name_pair(&start.endpoint, name).await;
+        }
+        let Some(container) = &start.container else {
             return Ok(None);
         };
+        let network = self.view.network(&start.network).await?;
 
-        if let Err(refusal) = self.guard.check_join(&container).await {
+        if let Err(refusal) = self.guard.check_join(container).await {
             return Ok(Some(refusal));
         }
-        if let Err(refusal) = NetworkPolicy::of(&network).check() {
+        if let Err(refusal) = network.policy_keys() {
             return Ok(Some(refusal));
         }
-        if let Some(refusal) = self.find_rules_in_labels(&container, options).await? {
+        if let Some(refusal) = self.find_rules_in_labels(container, options).await? {
             return Ok(Some(refusal));
         }
         if let Err(loss) = self.own_rules.check(&container.id, &network.name, options) {
@@ -128,7 +84,7 @@ impl Plugin {
             return Ok(Some(refusal.to_string()));
         }
         if forbids_other_drivers(options)
-            && let Some(other) = self.find_other_network(&container, &network).await?
+            && let Some(other) = self.find_other_network(container).await?
         {
             return Ok(Some(second_network_refusal(&format!(
                 "its network {other}"
@@ -136,8 +92,7 @@ impl Plugin {
         }
 
         if self.endpoints.enforces_policy() {
-            self.register_early_names(&container, member, &request.network)
-                .await;
+            self.register_early_names(container, start).await;
         }
         Ok(None)
     }
@@ -147,11 +102,9 @@ impl Plugin {
     async fn find_other_network(
         &self,
         container: &ListEntry,
-        joined: &Network,
     ) -> Result<Option<String>, DockerError> {
         for name in container.networks() {
-            let is_joined = name == joined.name || name == joined.id;
-            if !is_joined && !self.is_own_network(name).await? {
+            if !self.view.network(name).await?.is_own {
                 return Ok(Some(printable(name)));
             }
         }
@@ -159,72 +112,36 @@ impl Plugin {
     }
 
     /// Registers the DNS names that a starting container is known to get, so that rules which refer to those names
-    /// already apply to its first connection. DNS does not answer for them until the container runs, when the
-    /// reconciler adds its other aliases.
-    async fn register_early_names(&self, container: &ListEntry, member: Member, network: &str) {
-        let address = member
-            .address
-            .parse::<Cidr>()
-            .ok()
-            .filter(|_| container.is_stopped());
-        let Some(address) = address else {
+    /// already apply to its first connection. On a named network DNS answers for them at once, as Docker's does, and
+    /// otherwise when the container runs. The reconciler then adds its other aliases.
+    async fn register_early_names(&self, listed: &ListEntry, start: &Start) {
+        let Some(address) = start.address.filter(|_| listed.is_stopped()) else {
             return;
         };
 
-        let names = self.early_names(container, &member.name, network).await;
-        let user = PairUser {
-            container: container.id.clone(),
-            name: member.name,
-            address: address.address(),
-        };
-        self.endpoints
-            .set_pair_user(&member.endpoint, user, names)
-            .await;
-    }
-
-    /// Returns the names that follow from a container's name and its Compose service.
-    async fn early_names(&self, container: &ListEntry, name: &str, network: &str) -> OwnNames {
-        let domain = &self.setup.domain;
-        let labels = container.labels.clone().unwrap_or_default();
+        let labels = listed.labels.clone().unwrap_or_default();
         let mut service = Service::from_labels(&labels);
         if service.is_some() {
             let is_inherited = self
-                .setup
-                .docker
-                .has_inherited_service(&container.image, &labels)
+                .view
+                .engine()
+                .has_inherited_service(&listed.image, &labels)
                 .await;
             service = service.filter(|_| matches!(is_inherited, Ok(false)));
         }
+        let container = listed.starting(&start.network, service);
 
-        if let Some(suffix) = self.name_suffix(network) {
-            let may_be_suspended = labels.contains_key(HEALTH_LABEL);
-            return self.early_network_names((name, service.as_ref()), &suffix, may_be_suspended);
-        }
-
-        let is_listed = service.is_some()
-            && labels
-                .get(LISTED_LABEL)
-                .is_some_and(|value| value == "true");
-        let full_names = |name: &str| {
-            let short = (!is_listed).then(|| format!("{name}.{domain}"));
-            short.into_iter().chain(
-                service
-                    .as_ref()
-                    .map(|service| service.qualify(name, domain)),
-            )
+        let mut names = self.view.own_names(&container, container.endpoints.first());
+        names.is_suspended =
+            self.network_name(&start.network).is_none() || container.requires_health();
+        let user = PairUser {
+            container: container.id,
+            name: container.name,
+            address: address.address().into(),
         };
-
-        let mut names = OwnNames {
-            hostnames: full_names(name).collect(),
-            is_suspended: true,
-            ..OwnNames::default()
-        };
-        match &service {
-            Some(service) if service.is_one_off => names.withheld.extend(full_names(&service.name)),
-            Some(service) => names.hostnames.extend(full_names(&service.name)),
-            None => {}
-        }
-        names
+        self.endpoints
+            .set_pair_user(&start.endpoint, user, names)
+            .await;
     }
 
     /// Returns an error message if the container has labels that are invalid, or that would be ignored. Labels cannot
@@ -237,7 +154,7 @@ impl Plugin {
         let Some(labels) = &container.labels else {
             return Ok(None);
         };
-        let labels = labels_for_policy(&self.setup.docker, &container.image, labels).await?;
+        let labels = labels_for_policy(self.view.engine(), &container.image, labels).await?;
         let mut keys = match select_labels(labels) {
             Ok(keys) => keys,
             Err(why) => return Ok(Some(why)),

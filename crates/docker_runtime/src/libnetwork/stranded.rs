@@ -14,7 +14,7 @@ use wire::quote::printable;
 
 use super::default_network::connect_request;
 use super::drivers::Plugin;
-use crate::client::DockerError;
+use docker_engine::client::DockerError;
 
 /// The name of the record with [`Pending`]. The Engine forgets an endpoint's settings when it is disconnected.
 const RECORD: &str = "docker_reconnections";
@@ -32,11 +32,11 @@ async fn is_gone(endpoint: &str) -> bool {
 impl Plugin {
     /// Disconnects the endpoints of Weft's networks that have no interface, for [`Self::connect_stranded`].
     pub(super) async fn disconnect_stranded(&self) -> Result<(), DockerError> {
-        let docker = &self.setup.docker;
-        let mut own = docker.networks().await?;
-        own.retain(|network| self.setup.drivers().contains(&network.driver));
+        let view = &self.setup.view;
+        let mut own = view.networks().await?;
+        own.retain(|network| self.setup.options.drivers().contains(&network.driver));
 
-        for container in docker.all_containers().await? {
+        for container in view.containers().await? {
             if container.is_stopped() {
                 continue;
             }
@@ -60,8 +60,8 @@ impl Plugin {
 
     async fn disconnect(&self, id: &str, network: &str, endpoint: &str) -> Result<(), DockerError> {
         // The list may have shown a container in the course of a stop. An inspection waits for the end of that.
-        let docker = &self.setup.docker;
-        let described: Value = serde_json::from_slice(&docker.describe(id).await?)?;
+        let view = &self.setup.view;
+        let described = view.inspect_fully(id).await?;
         let former = &described["NetworkSettings"]["Networks"][network];
         if former["EndpointID"] != endpoint || described["State"]["Running"] != true {
             return Ok(());
@@ -71,7 +71,7 @@ impl Plugin {
         let of_container = pending.entry(id.to_owned()).or_default();
         of_container.insert(network.to_owned(), connect_request(id, former));
         self.store.put_eventually(RECORD, &pending);
-        docker.disconnect_container(network, id).await
+        view.engine().disconnect_container(network, id).await
     }
 
     /// Connects the containers that [`Self::disconnect_stranded`] has disconnected. What fails is repeated by the next call.
@@ -94,16 +94,16 @@ impl Plugin {
 
     /// Connects a container, unless it or the network is gone, or its user has connected it.
     async fn connect(&self, id: &str, network: &str, request: &Value) -> Result<(), DockerError> {
-        let docker = &self.setup.docker;
+        let view = &self.setup.view;
         let connect = async {
-            docker.network(network).await?;
-            let described: Value = serde_json::from_slice(&docker.describe(id).await?)?;
+            view.describe_network(network).await?;
+            let described = view.inspect_fully(id).await?;
             // After a failed attempt, a running container has the network but no endpoint.
             let endpoint = &described["NetworkSettings"]["Networks"][network];
             let is_running = described["State"]["Running"] == true;
             if endpoint.is_null() || is_running && endpoint["EndpointID"] == "" {
                 let request = request.to_string().into_bytes();
-                docker.connect_container(network, request).await?;
+                view.engine().connect_container(network, request).await?;
                 tracing::info!(
                     id,
                     network,

@@ -9,9 +9,6 @@ use daemon::runtime::{ContainerId, ContainerView, Resolver};
 use linux::container::published::{PortRange, lead_ports_to};
 use linux::container::resolver::{self, LISTEN_ADDRESS, ResolverSockets};
 use linux::netns::{Netns, NetnsInode, run_in};
-use names::Network;
-use names::answer::Scope;
-use wire::Ipv4Cidr;
 use wire::ethernet::protocol;
 
 use super::Wanted;
@@ -53,12 +50,13 @@ impl Installed {
         &mut self,
         netns: &Netns,
         wanted: &Wanted,
+        view: ContainerView,
         inherited: Option<ResolverSockets>,
     ) -> anyhow::Result<()> {
         netns.ensure_not_host()?;
         self.netns = Some(netns.identity());
         run_in(netns, || {
-            self.serve_names(wanted, inherited)?;
+            self.serve_names(view, inherited)?;
             self.lead_ports(wanted);
             Ok(())
         })?
@@ -66,7 +64,7 @@ impl Installed {
 
     fn serve_names(
         &mut self,
-        wanted: &Wanted,
+        view: ContainerView,
         inherited: Option<ResolverSockets>,
     ) -> anyhow::Result<()> {
         let Some(dns) = &self.dns else {
@@ -75,17 +73,18 @@ impl Installed {
         };
 
         if self.is_listening {
-            dns.update_container(self.id, view(wanted));
-        } else {
-            let sockets = inherited.map_or_else(bind, Ok).with_context(|| {
-                format!("Weft's DNS server cannot listen on {LISTEN_ADDRESS} in the container")
-            })?;
-            dns.enter_container(self.id, sockets, view(wanted));
-            self.is_listening = true;
+            return Ok(());
         }
+
+        let sockets = inherited.map_or_else(bind, Ok).with_context(|| {
+            format!("Weft's DNS server cannot listen on {LISTEN_ADDRESS} in the container")
+        })?;
         resolver::redirect_queries().context(
-            "cannot redirect the container's DNS queries, which needs the kernel module nft_nat",
-        )
+            "cannot redirect the container's DNS queries, which needs the kernel modules nft_nat and nft_ct",
+        )?;
+        dns.enter_container(self.id, sockets, view);
+        self.is_listening = true;
+        Ok(())
     }
 
     /// A failure here affects only a server that listens on its own name, so the container runs nevertheless.
@@ -137,28 +136,8 @@ fn bind() -> io::Result<ResolverSockets> {
     ResolverSockets::bind()
 }
 
-/// Returns what the DNS server must know. Like Docker, it searches the networks in the order of their names.
-fn view(wanted: &Wanted) -> ContainerView {
-    let mut members = Vec::from_iter(&wanted.members);
-    members.sort_by_key(|member| &member.network);
-    let networks = members.iter().filter_map(|member| {
-        let subnet = Ipv4Cidr::new(member.address, member.prefix_len)?;
-        Some(Network::new(&member.network, subnet))
-    });
-
-    ContainerView {
-        // Docker's resolver decides whether a container may look up outside names.
-        scope: Scope::Networks {
-            networks: networks.collect(),
-            forwards: true,
-        },
-        addresses: members.iter().map(|member| member.address).collect(),
-        is_suspended: wanted.is_suspended,
-    }
-}
-
 /// Returns the published TCP and UDP ports, with consecutive ones joined.
-fn port_ranges(wanted: &Wanted) -> Vec<PortRange> {
+pub(super) fn port_ranges(wanted: &Wanted) -> Vec<PortRange> {
     let mut ranges = Vec::<PortRange>::new();
     for (name, protocol) in [("tcp", protocol::TCP), ("udp", protocol::UDP)] {
         for &port in wanted.ports.get(name).into_iter().flatten() {

@@ -12,7 +12,7 @@ use super::holdings::holder_name;
 use super::ranges::Notice;
 use super::waiting::Allocation;
 use crate::address::overlaps_any;
-use crate::{ANONYMOUS, Answer, IpamOutput, Outcome, Refusal, Ticket};
+use crate::{ANONYMOUS, Answer, IpamOutput, Order, Outcome, Refusal, Ticket};
 
 /// How long an allocation waits for a donation before it takes an address that is kept for another container.
 const DONATION_WAIT: Duration = Duration::from_secs(2);
@@ -20,6 +20,16 @@ const DONATION_WAIT: Duration = Duration::from_secs(2);
 impl Ipam {
     /// Allocates an address. Returns `None` if the request has to wait, for example for a donation.
     pub(super) fn try_allocate(
+        &mut self,
+        allocation: &mut Allocation,
+        ticket: Option<Ticket>,
+        now: Instant,
+    ) -> Option<Outcome> {
+        let outcome = self.allocate_now(allocation, ticket, now);
+        self.despite_write_failure(outcome, ticket, allocation.needs_write)
+    }
+
+    fn allocate_now(
         &mut self,
         allocation: &mut Allocation,
         ticket: Option<Ticket>,
@@ -37,11 +47,14 @@ impl Ipam {
             return Some(Err(Refusal::NameTaken(name_conflict.clone())));
         }
         let universe = self.config.universe;
-        if !allocation.subnet.range().overlaps(universe.range()) {
+        let stand_ins = self.stand_ins(allocation.subnet);
+        if !allocation.subnet.range().overlaps(universe.range()) && stand_ins.is_none() {
             let subnet = allocation.subnet;
             return Some(Err(Refusal::OutOfRange { subnet, universe }));
         }
-        if let Some(refusal) = self.write_refusal() {
+        if let Some(refusal) = self.write_refusal()
+            && (allocation.needs_write || self.ring.is_empty())
+        {
             return Some(Err(refusal));
         }
         if self.event.is_paused {
@@ -52,6 +65,10 @@ impl Ipam {
         if self.ring.is_empty() {
             return None;
         }
+        if let Some(stand_ins) = stand_ins {
+            let cidr = self.allocate_outside(allocation, stand_ins, ticket, now)?;
+            return Some(Ok(Answer::Address(cidr)));
+        }
 
         let hosts = allocation
             .subnet
@@ -61,8 +78,10 @@ impl Ipam {
             self.request_space(allocation.subnet.range(), false, now);
             return None;
         };
-        let address =
-            self.outside_networks(hosts, |ipam| ipam.take_address(allocation, hosts, now))?;
+        let order = allocation.order;
+        let address = self.outside_networks(hosts, |ipam| {
+            ipam.take_address(allocation, order, hosts, now)
+        })?;
         let cidr = allocation.subnet.cidr(address);
         if !self.disputes.unknown.is_empty() {
             debug!(%cidr, "allocating from newly donated space while our earlier ranges are held");
@@ -72,13 +91,13 @@ impl Ipam {
     }
 
     /// Takes a free address out of the space, or asks a peer for some.
-    fn take_address(
+    pub(super) fn take_address(
         &mut self,
         allocation: &mut Allocation,
+        order: Order,
         hosts: Range,
         now: Instant,
     ) -> Option<u32> {
-        let order = allocation.order;
         if let Some(address) = self.take_former(hosts, order) {
             return Some(address);
         }
@@ -88,7 +107,9 @@ impl Ipam {
             // A frozen entry of ours may report more free addresses than there are.
             let has_held_back =
                 self.space.free_in(hosts) > 0 || overlaps_any(&self.disputes.frozen(), hosts);
-            self.request_space(allocation.subnet.range(), has_held_back, now);
+            let subnet = allocation.subnet;
+            let range = self.stand_ins(subnet).unwrap_or_else(|| subnet.range());
+            self.request_space(range, has_held_back, now);
 
             // What is left is kept for other containers. Take such an address if no peer donates in time, but a fixed
             // one only if no peer has any to give.
@@ -96,7 +117,6 @@ impl Ipam {
                 let deadline = *allocation
                     .donation_deadline
                     .get_or_insert(now + DONATION_WAIT);
-                let range = allocation.subnet.range();
                 let mut others = self.others_with_free(hosts).into_iter();
                 let may_get_donation = self.donors.is_asked(range)
                     || others.any(|peer| !self.donors.has_refused(peer, range));
@@ -123,7 +143,9 @@ impl Ipam {
             .copied()
             .find(|cidr| {
                 let address = Range::single(cidr.address().to_bits());
-                range.encloses(address) && !overlaps_any(&foreign, address)
+                range.encloses(address)
+                    && !overlaps_any(&foreign, address)
+                    && !self.is_stand_in(&allocation.ident, *cidr)
             });
         if held.is_some() {
             self.holdings.mark_alive(&allocation.ident);

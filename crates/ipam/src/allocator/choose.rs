@@ -16,13 +16,20 @@ const REPETITION_TIME: Duration = Duration::from_secs(10);
 impl Ipam {
     pub(super) fn recall(&self, recall: &Recall) -> Answer {
         let subnet = recall.subnet.unwrap_or(self.config.default_subnet);
-        Answer::Tenancies(self.remembered.tenancies(subnet, recall.tenant.as_ref()))
+        let tenant = recall.tenant.as_ref();
+        Answer::Tenancies(match self.stand_ins(subnet) {
+            Some(_) => self.outside_tenancies(subnet, tenant),
+            None => self.remembered.tenancies(subnet, tenant),
+        })
     }
 
-    pub(super) fn remember(&mut self, request: Remember) -> Answer {
+    pub(super) fn remember(&mut self, request: Remember, now: Instant) -> Answer {
         match request {
             Remember::Tenant(address, tenant) => {
                 if let Some(cidr) = self.allocated(address) {
+                    if cidr.address() != address {
+                        self.forget_earlier_outside(address, &tenant);
+                    }
                     self.remembered.set_tenant(cidr, tenant, &self.space);
                 }
             }
@@ -31,9 +38,17 @@ impl Ipam {
                     self.remembered.set_fixed(cidr, &self.space);
                 }
             }
-            Remember::Nothing(address) => self.remembered.forget(address.to_bits()),
+            Remember::Nothing(address) => {
+                let address = self
+                    .stand_in(address)
+                    .map_or(address, |cidr| cidr.address());
+                self.remembered.forget(address.to_bits());
+            }
             Remember::SetAside(subnets) => self.remembered.set_aside(subnets),
-            Remember::Networks(subnets) => self.remembered.set_networks(subnets),
+            Remember::Networks(subnets) => {
+                self.remembered.set_networks(subnets);
+                self.keep_stand_ins(now);
+            }
         }
         Answer::Done
     }
@@ -55,8 +70,11 @@ impl Ipam {
         result
     }
 
-    /// Returns an address with its prefix length, if it is in use and in this peer's space.
+    /// Returns an address or its stand-in with its prefix length, if it is in use and in this peer's space.
     fn allocated(&self, address: Ipv4Addr) -> Option<Ipv4Cidr> {
+        let address = self
+            .stand_in(address)
+            .map_or(address, |cidr| cidr.address());
         let mut cidrs = self
             .holdings
             .cidrs(self.holdings.holder(address)?)

@@ -22,6 +22,19 @@ impl Ipam {
         ticket: Option<Ticket>,
         now: Instant,
     ) -> Option<Outcome> {
+        let outcome = match self.stand_in(claim.cidr.address()) {
+            Some(stand_in) => self.claim_outside(claim, stand_in, ticket, now),
+            None => self.claim_now(claim, ticket, now),
+        };
+        self.despite_write_failure(outcome, ticket, claim.needs_write)
+    }
+
+    pub(super) fn claim_now(
+        &mut self,
+        claim: &mut Claim,
+        ticket: Option<Ticket>,
+        now: Instant,
+    ) -> Option<Outcome> {
         if self.event.is_leaving {
             return Some(Err(Refusal::Cancelled));
         }
@@ -38,7 +51,9 @@ impl Ipam {
             let refusal = Refusal::NameTaken(name_conflict.clone());
             return (!claim.is_recovery).then_some(Err(refusal));
         }
-        if let Some(refusal) = self.write_refusal() {
+        if let Some(refusal) = self.write_refusal()
+            && (claim.needs_write || self.ring.owner(address) != Some(self.config.name))
+        {
             return (!claim.is_recovery).then_some(Err(refusal));
         }
 
@@ -98,6 +113,7 @@ impl Ipam {
         let is_inside = self.config.universe.contains(cidr.address().to_bits());
         let refusal = if !is_inside {
             if self.holdings.is_dead(&holder) {
+                self.free_stand_in(&holder, cidr.address());
                 self.holdings.remove(&holder, cidr.address());
                 return None;
             }
@@ -115,13 +131,15 @@ impl Ipam {
     /// Makes claims with a deadline ask again now, because the next tick may be too late for them. An unanswered
     /// request may have been lost, or have arrived before the owner had a ring.
     pub(super) fn repeat_urgent_claims(&mut self) {
-        for waiting in &mut self.queues.claims {
-            let wanted = Range::single(waiting.request.cidr.address().to_bits());
+        let mut claims = std::mem::take(&mut self.queues.claims);
+        for waiting in &mut claims {
+            let wanted = Range::single(self.claimed_in_ring(&waiting.request));
             let is_unanswered = !waiting.request.has_failed && !self.donors.is_asked(wanted);
             if waiting.deadline.is_some() && is_unanswered {
                 waiting.request.asked = None;
             }
         }
+        self.queues.claims = claims;
     }
 
     /// Asks the owner for just this address, unless it was asked already.
@@ -219,7 +237,7 @@ impl Ipam {
         }
 
         for claim in std::mem::take(&mut self.queues.claims) {
-            let address = claim.request.cidr.address().to_bits();
+            let address = self.claimed_in_ring(&claim.request);
             let is_meant = range.contains(address) && self.ring.owner(address) == Some(from);
             if !is_meant {
                 self.queues.claims.push(claim);

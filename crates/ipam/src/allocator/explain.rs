@@ -141,7 +141,8 @@ impl Ipam {
         let subnet = allocation.subnet;
         let us = self.config.name;
         let universe = self.config.universe.range();
-        let Some(wanted) = subnet.host_range().intersection(universe) else {
+        let inside = subnet.host_range().intersection(universe);
+        let Some(wanted) = inside.or_else(|| self.stand_ins(subnet)) else {
             return Refusal::NotManaged { subnet };
         };
 
@@ -217,7 +218,7 @@ impl Ipam {
 
     /// Why a claim is not served.
     pub(super) fn claim_reason(&self, claim: &Claim) -> Refusal {
-        let address = claim.cidr.address().to_bits();
+        let address = self.claimed_in_ring(claim);
         let Some(owner) = self.ring.owner(address) else {
             return self.no_ring_reason();
         };

@@ -46,6 +46,7 @@ impl Ipam {
                     subnet: wanted.subnet.unwrap_or(self.config.default_subnet),
                     order: wanted.order,
                     donation_deadline: None,
+                    needs_write: wanted.wait != WaitPolicy::ShortEvenUnsaved,
                     is_container: wanted.is_container,
                 };
                 let waiting = Waiting::new(ticket, wanted.wait, allocation, now);
@@ -57,6 +58,7 @@ impl Ipam {
                     cidr: wanted.cidr,
                     is_container: wanted.is_container,
                     no_error_on_unknown: wanted.no_error_on_unknown,
+                    needs_write: wanted.wait != WaitPolicy::ShortEvenUnsaved,
                     is_recovery: false,
                     asked: None,
                     has_failed: false,
@@ -73,7 +75,7 @@ impl Ipam {
             Request::TakeOver(wanted) => self.take_over(&wanted),
             Request::Seed => self.seed(),
             Request::Recall(recall) => Ok(self.recall(&recall)),
-            Request::Remember(request) => Ok(self.remember(request)),
+            Request::Remember(request) => Ok(self.remember(request, now)),
         };
         self.answer(Some(ticket), outcome);
     }
@@ -82,7 +84,9 @@ impl Ipam {
         let range = subnet.unwrap_or(self.config.default_subnet).host_range();
         let held = self.holdings.cidrs(ident).iter().copied();
         let held = held.chain(self.displaced.kept(ident));
-        let inside = held.filter(|cidr| range.contains(cidr.address().to_bits()));
+        let inside = held.filter(|cidr| {
+            range.contains(cidr.address().to_bits()) && !self.is_stand_in(ident, *cidr)
+        });
         Answer::Addresses(inside.collect())
     }
 
@@ -104,6 +108,9 @@ impl Ipam {
                     },
                 ),
             }
+        }
+        for Holding { ident, cidrs, .. } in &mut all {
+            cidrs.retain(|cidr| !self.is_stand_in(ident, *cidr));
         }
         all
     }
@@ -184,6 +191,7 @@ impl Ipam {
             self.forget_claims(|claim| claim.ident == *ident && claim.cidr.address() == address);
         if self.holdings.remove(ident, address).is_some() {
             self.space_free(address);
+            self.free_stand_in(ident, address);
         } else if !was_displaced && !was_waiting {
             let ident = ident.to_owned();
             return Err(Refusal::NotHeld { ident, address });

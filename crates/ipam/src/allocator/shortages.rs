@@ -53,6 +53,9 @@ impl Ipam {
     }
 
     fn has_free_in(&self, subnet: Subnet) -> bool {
-        self.space.free_in(subnet.host_range()) > 0
+        let hosts = self
+            .stand_ins(subnet)
+            .unwrap_or_else(|| subnet.host_range());
+        self.space.free_in(hosts) > 0
     }
 }

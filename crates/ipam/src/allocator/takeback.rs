@@ -107,6 +107,7 @@ impl Ipam {
         }
         if !self.config.universe.contains(cidr.address().to_bits()) {
             self.record(ident, cidr, is_container);
+            self.keep_stand_in(ident, cidr.address(), now);
             return Ok(Answer::Done);
         }
 
@@ -141,6 +142,7 @@ impl Ipam {
                     cidr: entry.cidr,
                     is_container: entry.is_container,
                     no_error_on_unknown: false,
+                    needs_write: true,
                     is_recovery: true,
                     asked: None,
                     has_failed: false,

@@ -1,7 +1,8 @@
 //! What the allocator does while its rows cannot be written.
 //!
-//! It keeps its state in memory and still takes in gossip, releases and container events. It assigns and donates nothing, and
-//! sends nothing, so no peer learns what a restart would forget. To its peers it looks like a host whose messages are lost.
+//! It keeps its state in memory and still takes in gossip, releases and container events. It donates and sends nothing, so
+//! no peer learns what a restart would forget. To its peers it looks like a host whose messages are lost. It assigns addresses
+//! only to callers that [find them again](crate::WaitPolicy::ShortEvenUnsaved) after a restart.
 
 use std::collections::BTreeSet;
 use std::net::Ipv4Addr;
@@ -11,7 +12,7 @@ use wire::Ipv4Cidr;
 
 use super::Ipam;
 use crate::rows::RowWrite;
-use crate::{Answer, IpamOutput, Refusal, Ticket};
+use crate::{Answer, IpamOutput, Outcome, Refusal, Ticket};
 
 /// What is needed to take back the answers that the shell has not polled yet.
 #[derive(Debug, Clone, Default)]
@@ -98,6 +99,22 @@ impl Ipam {
     /// Whether the state in memory is ahead of the disk. The shell must then not send [`Self::weft_state`].
     pub const fn is_unsaved(&self) -> bool {
         self.event.write_failure.is_some()
+    }
+
+    /// Keeps the outcome of a request valid if the write fails, unless it `needs_write`. Such a request does not wait while
+    /// writes fail, because no peer can be asked.
+    pub(super) fn despite_write_failure(
+        &mut self,
+        outcome: Option<Outcome>,
+        ticket: Option<Ticket>,
+        needs_write: bool,
+    ) -> Option<Outcome> {
+        if needs_write {
+            return outcome;
+        }
+        let outcome = outcome.or_else(|| self.write_refusal().map(Err))?;
+        self.event.unpolled.independent.extend(ticket);
+        Some(outcome)
     }
 
     /// The refusal for a request that needs a write, while writes fail.

@@ -24,7 +24,7 @@ pub(super) struct Waiting<T> {
 impl<T> Waiting<T> {
     pub(super) fn new(ticket: Ticket, wait: WaitPolicy, request: T, now: Instant) -> Self {
         let deadline = match wait {
-            WaitPolicy::Short => Some(now + PATIENCE),
+            WaitPolicy::Short | WaitPolicy::ShortEvenUnsaved => Some(now + PATIENCE),
             WaitPolicy::Forever => None,
         };
         Self {
@@ -46,6 +46,8 @@ pub(super) struct Allocation {
     pub(super) subnet: Subnet,
     pub(super) order: Order,
     pub(super) is_container: bool,
+    /// Whether the answer depends on a successful write.
+    pub(super) needs_write: bool,
     /// Until when the request waits for a donation, although this peer has addresses that it keeps for others.
     pub(super) donation_deadline: Option<Instant>,
 }
@@ -57,6 +59,8 @@ pub(super) struct Claim {
     pub(super) cidr: Ipv4Cidr,
     pub(super) is_container: bool,
     pub(super) no_error_on_unknown: bool,
+    /// Whether the answer depends on a successful write.
+    pub(super) needs_write: bool,
     /// Whether the address is in use here already.
     pub(super) is_recovery: bool,
     /// The owner that was asked in this round.

@@ -10,6 +10,7 @@ use wire::PeerName;
 
 use super::Shares;
 use crate::address::Subnet;
+use crate::stand_in;
 use crate::status::Shortage;
 
 /// The bounds of the number of free addresses that a peer has in a subnet.
@@ -62,9 +63,11 @@ impl Shares {
     fn free_in(&self, subnet: Subnet) -> BTreeMap<PeerName, Free> {
         let entries = self.ring.entries();
         let last = entries.last().map_or(0, |entry| entry.free);
+        let stand_ins = stand_in::for_allocation(subnet, self.ring.universe());
         let mut owners = BTreeMap::<PeerName, Free>::new();
         for (range, peer) in self.ring.segments() {
-            let Some(hosts) = range.intersection(subnet.host_range()) else {
+            let Some(hosts) = range.intersection(stand_ins.unwrap_or_else(|| subnet.host_range()))
+            else {
                 continue;
             };
 

@@ -133,9 +133,24 @@ impl Remembered {
         self.divided = subnets;
     }
 
+    /// Returns the part of a subnet that is meant for allocation, if the rest is set aside.
+    pub(crate) fn dynamic_part(&self, subnet: Subnet) -> Option<Subnet> {
+        let divided = self
+            .divided
+            .iter()
+            .find(|divided| divided.subnet == subnet.range())?;
+        let dynamic = divided.dynamic.intersection(divided.subnet)?;
+        Subnet::new(dynamic.as_cidr()?).ok()
+    }
+
     /// Sets the subnets of named networks.
     pub(crate) fn set_networks(&mut self, subnets: Vec<Range>) {
         self.networks = subnets;
+    }
+
+    /// Returns whether an address lies in the subnet of a named network.
+    pub(crate) fn is_in_network(&self, address: u32) -> bool {
+        self.networks.iter().any(|subnet| subnet.contains(address))
     }
 
     /// Returns the subnets of named networks that a request for a range must leave alone.
@@ -178,9 +193,22 @@ impl Remembered {
 
     /// Lists the tenancies in a subnet: all, or those that match a tenant.
     pub(crate) fn tenancies(&self, subnet: Subnet, tenant: Option<&Tenant>) -> Vec<Tenancy> {
+        self.select(|address, entry| entry.is_in(address, subnet), tenant)
+    }
+
+    /// Lists the tenancies of [stand-ins](crate::stand_in): all, or those that match a tenant.
+    pub(crate) fn tenancies_of_stand_ins(&self, tenant: Option<&Tenant>) -> Vec<Tenancy> {
+        self.select(|_, entry| entry.prefix_len == 32, tenant)
+    }
+
+    fn select(
+        &self,
+        is_wanted: impl Fn(u32, &Entry) -> bool,
+        tenant: Option<&Tenant>,
+    ) -> Vec<Tenancy> {
         let entries = self.entries.iter();
         let wanted = entries.filter(|(address, entry)| {
-            entry.is_in(**address, subnet) && tenant.is_none_or(|tenant| entry.is_of(tenant))
+            is_wanted(**address, entry) && tenant.is_none_or(|tenant| entry.is_of(tenant))
         });
         let tenancies = wanted.filter_map(|(address, entry)| {
             Some(Tenancy {

@@ -12,6 +12,7 @@ mod stories_departures;
 mod stories_generations;
 mod stories_hoarders;
 mod stories_joining;
+mod stories_outside;
 mod stories_ranges;
 mod stories_reclaim;
 mod stories_rows;

@@ -4,7 +4,10 @@ use std::net::Ipv4Addr;
 
 use crate::cluster;
 use crate::cluster::{Cluster, allocate, config};
-use ipam::{Answer, Init, IpamConfig, Request, WaitPolicy};
+use ipam::{
+    Allocate, Answer, Claim, Init, IpamConfig, Order, Refusal, Request, Ticket, WaitPolicy,
+};
+use wire::Ipv4Cidr;
 
 const fn ip(a: u8, b: u8, c: u8, d: u8) -> Ipv4Addr {
     Ipv4Addr::new(a, b, c, d)
@@ -185,4 +188,48 @@ fn a_voter_gossips_an_empty_paxos_state_and_an_observer_none() {
     assert_eq!(said(&c, 1).paxos, None);
     assert_eq!(said(&c, 1).ring.map(|ring| ring.entries.len()), Some(1));
     assert_eq!(said(&c, 1).nicknames[&cluster::name(2)], "host2");
+}
+
+#[test]
+fn a_caller_that_finds_its_addresses_again_is_served_from_own_ranges_while_writes_fail() {
+    let wait = WaitPolicy::ShortEvenUnsaved;
+    let any = |ident: &str, subnet: &str| {
+        Request::Allocate(Allocate {
+            ident: ident.to_owned(),
+            subnet: subnet.parse().ok(),
+            order: Order::Lowest,
+            is_container: true,
+            wait,
+        })
+    };
+    let exactly = |text: &str| {
+        Request::Claim(Claim {
+            ident: text.to_owned(),
+            cidr: cluster::cidr(text),
+            is_container: true,
+            no_error_on_unknown: false,
+            wait,
+        })
+    };
+    let first = |last| {
+        Ok(Answer::Address(
+            Ipv4Cidr::new(ip(10, 32, 0, last), 24).unwrap(),
+        ))
+    };
+    let refused = Err(Refusal::NotSaved("disk full".to_owned()));
+    let mut c = Cluster::seeded(2, "10.32.0.0/24");
+
+    // The write that fails is that of the request itself.
+    let ticket = Ticket(u64::MAX);
+    c.at(1, |ipam, now| {
+        ipam.handle_request(ticket, any("a", ""), now);
+        ipam.handle_write_failure("disk full", now);
+    });
+    assert_eq!(c.answer(1, ticket), Some(&first(1)));
+
+    assert_eq!(c.get(1, any("b", "")), first(2));
+    assert_eq!(c.get(1, exactly("10.32.0.9/24")), Ok(Answer::Done));
+    assert_eq!(c.get(1, allocate("other")), refused);
+    assert_eq!(c.get(1, any("c", "10.32.0.128/25")), refused);
+    assert_eq!(c.get(1, exactly("10.32.0.200/24")), refused);
 }

@@ -19,6 +19,14 @@ const GUEST_PREFIX: &str = "vethwg";
 /// The name prefix of the interfaces inside containers. Docker Engine appends a number.
 pub const INSIDE_PREFIX: &str = "ethwe";
 
+/// The link group that identifies an interface inside a container whose name has no such prefix.
+pub(super) const RENAMED_GROUP: u32 = u32::from_be_bytes(*b"weft");
+
+/// Returns whether a container's interface is one of Weft's.
+pub(super) fn is_inside_end(link: &Link) -> bool {
+    link.name.starts_with(INSIDE_PREFIX) || link.group == RENAMED_GROUP
+}
+
 /// The veth pair of an endpoint.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LibnetworkVeth {
@@ -40,12 +48,12 @@ impl LibnetworkVeth {
     }
 
     /// Lists the veth pairs that are not in use by a container. Each is given as the start of its endpoint id, and its
-    /// ifalias tag.
-    pub fn unused() -> Result<Vec<(String, IfaliasTag)>, AttachError> {
+    /// ifalias tag if it has one.
+    pub fn unused() -> Result<Vec<(String, Option<IfaliasTag>)>, AttachError> {
         let links = Netlink::open()?.links()?.into_iter();
         let unused = links.filter(|link| link.peer_netns_id.is_none());
         Ok(unused
-            .filter_map(|link| Some((link.name.strip_prefix(PORT_PREFIX)?.to_owned(), link.label?)))
+            .filter_map(|link| Some((link.name.strip_prefix(PORT_PREFIX)?.to_owned(), link.label)))
             .collect())
     }
 
@@ -156,7 +164,7 @@ impl LibnetworkVeth {
 pub fn disable_ipv6(netns: &Netns) -> Result<(), AttachError> {
     run_in(netns, || {
         for link in Netlink::open()?.links()? {
-            if link.name.starts_with(INSIDE_PREFIX) {
+            if is_inside_end(&link) {
                 sysctl::disable_ipv6(&link.name);
             }
         }
@@ -170,7 +178,7 @@ pub fn announce_addresses(netns: &Netns, families: IpFamilies) -> Result<(), Att
     run_in(netns, || {
         let mut netlink = Netlink::open()?;
         for link in netlink.links()? {
-            if !link.name.starts_with(INSIDE_PREFIX) {
+            if !is_inside_end(&link) {
                 continue;
             }
             sysctl::shorten_arp_cache(&link.name);

@@ -5,7 +5,7 @@
 use std::io;
 use std::net::Ipv4Addr;
 
-use super::libnetwork_veth::INSIDE_PREFIX;
+use super::libnetwork_veth::{INSIDE_PREFIX, RENAMED_GROUP};
 use super::resolver::TABLE;
 use crate::netlink::expression::{Action, Match};
 use crate::netlink::nftables::{Hook, Transaction};
@@ -38,10 +38,16 @@ impl PortRange {
 pub fn lead_ports_to(address: Ipv4Addr, ports: &[PortRange]) -> io::Result<()> {
     let mut transaction = Transaction::new(TABLE)?;
     transaction.add_table();
-    let from_weft = Match::InputPrefix(INSIDE_PREFIX);
+    let from_weft = [
+        Match::InputPrefix(INSIDE_PREFIX),
+        Match::InputGroup(RENAMED_GROUP),
+    ];
 
     transaction.add_empty_chain(TRANSLATE_CHAIN, TRANSLATE_HOOK);
-    for exception in [from_weft, Match::NotForThisHost, Match::HasSocket] {
+    for exception in from_weft
+        .into_iter()
+        .chain([Match::NotForThisHost, Match::HasSocket])
+    {
         transaction.append_rule(TRANSLATE_CHAIN, &[exception], Action::Accept);
     }
     for range in ports {
@@ -55,7 +61,10 @@ pub fn lead_ports_to(address: Ipv4Addr, ports: &[PortRange]) -> io::Result<()> {
     let udp_ports = Vec::from_iter(ports.iter().filter(is_udp));
     if !udp_ports.is_empty() {
         transaction.add_empty_chain(CLOSED_CHAIN, CLOSED_HOOK);
-        for exception in [from_weft, Match::InputInterface("lo"), Match::HasSocket] {
+        for exception in from_weft
+            .into_iter()
+            .chain([Match::InputInterface("lo"), Match::HasSocket])
+        {
             transaction.append_rule(CLOSED_CHAIN, &[exception], Action::Accept);
         }
         for range in udp_ports {

@@ -7,6 +7,8 @@
 //!
 //! The table is written by netlink, because it must be in place before the container's program runs.
 
+pub mod fallback;
+
 use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener};
@@ -17,9 +19,9 @@ use wire::Cidr;
 
 use crate::netlink::conntrack;
 use crate::netlink::expression::{Action, Match};
-use crate::netlink::nftables::{Hook, Transaction, delete_tables};
+use crate::netlink::nftables::{Hook, Nftables, Transaction, delete_tables};
 use crate::netlink::rule_count;
-use crate::netns::{Netns, NetnsInode, open_socket_in};
+use crate::netns::{Netns, NetnsInode, open_socket_in, run_in};
 use crate::socket::datagrams::ServerSocket;
 use crate::socket::inherited;
 
@@ -30,12 +32,14 @@ pub const LISTEN_ADDRESS: SocketAddrV4 = SocketAddrV4::new(*DOCKER_RESOLVER.ip()
 
 /// Weft's table in a container.
 pub(super) const TABLE: &str = "ip weft_container";
-const REDIRECT_CHAIN: &str = "dns";
-const SILENCE_CHAIN: &str = "dns_errors";
+const DATAGRAM_CHAIN: &str = "dns_datagrams";
+const STREAM_CHAIN: &str = "dns";
+/// The flag that leaves the queries to Docker's resolver, because no daemon runs.
+const DOWN: &str = "down";
+/// Before connection tracking.
+const DATAGRAM_HOOK: Hook = Hook::filter(libc::NF_INET_LOCAL_OUT, -300);
 /// Just before Docker's own rule.
-const REDIRECT_HOOK: Hook = Hook::nat(libc::NF_INET_LOCAL_OUT, -101);
-/// Before the address in an ICMP error is translated back.
-const SILENCE_HOOK: Hook = Hook::filter(libc::NF_INET_LOCAL_OUT, -150);
+const STREAM_HOOK: Hook = Hook::nat(libc::NF_INET_LOCAL_OUT, -101);
 /// The listen backlog.
 const BACKLOG: i32 = 128;
 
@@ -51,12 +55,16 @@ pub struct ResolverSockets {
 impl ResolverSockets {
     /// Binds both sockets in the namespace of the calling thread.
     pub fn bind() -> io::Result<Self> {
+        Self::bind_at(LISTEN_ADDRESS)
+    }
+
+    pub(crate) fn bind_at(address: SocketAddrV4) -> io::Result<Self> {
         let bind = |kind| {
             let socket = Socket::new(Domain::IPV4, kind, None)?;
             // The loopback interface may still be down.
             socket.set_freebind_v4(true)?;
             socket.set_reuse_address(kind == Type::STREAM)?;
-            socket.bind(&LISTEN_ADDRESS.into()).map(|()| socket)
+            socket.bind(&address.into()).map(|()| socket)
         };
 
         let streams = bind(Type::STREAM)?;
@@ -102,70 +110,86 @@ impl ResolverSockets {
         self.open_unredirected(Type::STREAM).map(Into::into)
     }
 
+    /// Deletes the conntrack entry of a socket from [`datagrams_to_docker`](Self::datagrams_to_docker), so that its next
+    /// datagram goes to the port that Docker's resolver has now.
+    pub fn forget_flow(&self, socket: &std::net::UdpSocket) -> io::Result<()> {
+        let client = SocketAddrV4::new(*DOCKER_RESOLVER.ip(), socket.local_addr()?.port());
+        let delete = || conntrack::delete_udp_entry(client, DOCKER_RESOLVER);
+        run_in(&self.netns()?, delete).map_err(io::Error::other)?
+    }
+
+    /// Opens the container's network namespace.
+    pub fn netns(&self) -> io::Result<Netns> {
+        Netns::of_socket(self.datagrams.as_fd()).map_err(io::Error::other)
+    }
+
     /// Opens a socket that the table does not redirect, because it sends from the resolver's own address.
     fn open_unredirected(&self, kind: Type) -> io::Result<Socket> {
-        let netns = Netns::of_socket(self.datagrams.as_fd()).map_err(io::Error::other)?;
-        let socket = open_socket_in(&netns, kind.nonblocking())?;
+        let socket = open_socket_in(&self.netns()?, kind.nonblocking())?;
         socket.bind(&SocketAddr::from((*DOCKER_RESOLVER.ip(), 0)).into())?;
         Ok(socket)
     }
 }
 
-/// Redirects the DNS queries in the calling thread's namespace to [`LISTEN_ADDRESS`], unless that is done already.
+/// Redirects the DNS queries in the calling thread's namespace to [`LISTEN_ADDRESS`], and ends the [`fallback`].
 ///
-/// The rules outlive the daemon. While none runs, they drop the ICMP error for the closed port, so that a client asks
-/// again instead of failing or trying its search domains.
+/// Datagrams are redirected without connection tracking. A client that repeats a query from the same socket therefore
+/// reaches the resolver that is in charge by then.
 pub fn redirect_queries() -> io::Result<()> {
-    if rule_count(TABLE, REDIRECT_CHAIN)? > 0 {
-        return Ok(());
-    }
-    let resolver = Cidr::new((*DOCKER_RESOLVER.ip()).into(), 32).expect("a host's prefix");
-
     let mut transaction = Transaction::new(TABLE)?;
-    transaction.add_table();
-    transaction.add_empty_chain(REDIRECT_CHAIN, REDIRECT_HOOK);
-    for protocol in [libc::IPPROTO_UDP, libc::IPPROTO_TCP] {
-        let matches = [
-            Match::Destination(resolver),
-            Match::NotSource(*DOCKER_RESOLVER.ip()),
-            Match::Port(protocol as u8, DOCKER_RESOLVER.port()),
-        ];
-        let redirect = Action::Dnat(*LISTEN_ADDRESS.ip(), Some(LISTEN_ADDRESS.port()));
-        transaction.append_rule(REDIRECT_CHAIN, &matches, redirect);
+    if rule_count(TABLE, DATAGRAM_CHAIN)? > 0 {
+        // A transaction that deletes something takes milliseconds.
+        if Nftables::open()?.elements(TABLE, DOWN)?.is_empty() {
+            return Ok(());
+        }
+        transaction.empty_set(DOWN);
+        return transaction.commit();
     }
 
-    transaction.add_empty_chain(SILENCE_CHAIN, SILENCE_HOOK);
-    let error = [Match::Unreachable(LISTEN_ADDRESS)];
-    transaction.append_rule(SILENCE_CHAIN, &error, Action::Drop);
-    transaction.commit()?;
-    forget_queries()
+    let redirected = |protocol| {
+        let [destination, source, port] = query(protocol);
+        [destination, source, port, Match::Flag(DOWN, false)]
+    };
+    transaction.add_table();
+    transaction.add_flag(DOWN);
+    transaction.empty_set(DOWN);
+
+    transaction.add_empty_chain(DATAGRAM_CHAIN, DATAGRAM_HOOK);
+    let to_weft = Action::UntrackedTo(LISTEN_ADDRESS.port());
+    transaction.append_rule(DATAGRAM_CHAIN, &redirected(libc::IPPROTO_UDP), to_weft);
+    let response = [Match::DatagramFrom(LISTEN_ADDRESS)];
+    let from_docker = Action::UntrackedFrom(DOCKER_RESOLVER.port());
+    transaction.append_rule(DATAGRAM_CHAIN, &response, from_docker);
+
+    transaction.add_empty_chain(STREAM_CHAIN, STREAM_HOOK);
+    let to_weft = Action::Dnat(*LISTEN_ADDRESS.ip(), Some(LISTEN_ADDRESS.port()));
+    transaction.append_rule(STREAM_CHAIN, &redirected(libc::IPPROTO_TCP), to_weft);
+    transaction.commit()
 }
 
-/// Leaves the DNS queries in the calling thread's namespace to Docker's resolver again.
+/// Returns the conditions for a packet from one of the container's programs to [`DOCKER_RESOLVER`].
+fn query(protocol: i32) -> [Match<'static>; 3] {
+    let resolver = Cidr::new((*DOCKER_RESOLVER.ip()).into(), 32).expect("a host's prefix");
+    [
+        Match::Destination(resolver),
+        Match::NotSource(*DOCKER_RESOLVER.ip()),
+        Match::Port(protocol as u8, DOCKER_RESOLVER.port()),
+    ]
+}
+
+/// Leaves all DNS queries in the calling thread's namespace to Docker's resolver again.
 pub fn stop_redirecting() -> io::Result<()> {
-    if rule_count(TABLE, REDIRECT_CHAIN)? == 0 {
+    if rule_count(TABLE, STREAM_CHAIN)? == 0 {
         return Ok(());
     }
     let mut transaction = Transaction::new(TABLE)?;
-    transaction.add_empty_chain(REDIRECT_CHAIN, REDIRECT_HOOK);
-    transaction.commit()?;
-    forget_queries()
+    transaction.add_empty_chain(DATAGRAM_CHAIN, DATAGRAM_HOOK);
+    transaction.add_empty_chain(STREAM_CHAIN, STREAM_HOOK);
+    fallback::remove_rules(&mut transaction);
+    transaction.commit()
 }
 
 /// Removes Weft's table from the calling thread's namespace, if it is there.
 pub fn remove_table() -> io::Result<()> {
-    let was_redirected = rule_count(TABLE, REDIRECT_CHAIN)? > 0;
-    delete_tables(|name| name == TABLE)?;
-    if was_redirected {
-        forget_queries()?;
-    }
-    Ok(())
-}
-
-/// Deletes the conntrack entries of queries. A client that keeps its socket would otherwise keep its old server.
-fn forget_queries() -> io::Result<()> {
-    conntrack::delete_entries_where(&|connection| {
-        connection.requested == DOCKER_RESOLVER.into()
-            && connection.protocol == libc::IPPROTO_UDP as u8
-    })
+    delete_tables(|name| name == TABLE)
 }

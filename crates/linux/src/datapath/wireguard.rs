@@ -17,7 +17,7 @@ use crate::netfilter::nft::{self, NftError};
 use crate::netfilter::tables::WIREGUARD_GUARD;
 use crate::netlink::wireguard::Family;
 pub use crate::netlink::wireguard::{PeerStatus, PeerUpdate, PrivateKey};
-use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, Watch};
+use crate::netlink::{Link, LinkError, LinkKind, LinkProperty, Netlink, Unreachable, Watch};
 use crate::socket::udp::UdpSocketGroup;
 
 /// Name of the interface, one per network namespace.
@@ -118,7 +118,7 @@ impl Interface {
         };
 
         let family = Family::find()?;
-        let is_same_range = netlink.unreachable_routes()? == [setup.range];
+        let is_same_range = netlink.unreachable_routes(Unreachable::Tunnel)? == [setup.range];
         let key = family.private_key_if_on_port(link.index, setup.port)?;
         match key {
             Some(key) if is_same_range => Self::complete(setup, key, family, link).map(Some),
@@ -173,7 +173,7 @@ impl Interface {
         let mut netlink = Netlink::open()?;
         let setup = &self.setup;
         keeper::require(WIREGUARD_GUARD)?;
-        netlink.add_unreachable_route(setup.range)?;
+        netlink.add_unreachable_route(Unreachable::Tunnel, setup.range)?;
 
         let Some(link) = netlink.link_by_index(self.link.index)? else {
             return Ok(false);
@@ -313,8 +313,8 @@ pub fn remove_all() -> Result<(), WireguardError> {
     if let Some(link) = own_link(&mut netlink)? {
         netlink.delete_link(&link)?;
     }
-    for range in netlink.unreachable_routes()? {
-        netlink.delete_unreachable_route(range)?;
+    for range in netlink.unreachable_routes(Unreachable::Tunnel)? {
+        netlink.delete_unreachable_route(Unreachable::Tunnel, range)?;
     }
     Ok(keeper::remove(&[WIREGUARD_GUARD]).map_err(NftError::Io)?)
 }

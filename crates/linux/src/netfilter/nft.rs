@@ -182,6 +182,12 @@ impl HostRules {
         self.has_container_policy || self.has_published_ports
     }
 
+    /// Returns whether containers have this host as their gateway, or may get it. An address from `weft expose` serves as one too.
+    fn is_gateway(&self) -> bool {
+        let mut exposed = self.exposed.iter();
+        self.has_container_policy || exposed.any(|exposed| exposed.audience != Audience::Everybody)
+    }
+
     fn render_input(&self, text: &mut String) {
         open_chain(
             text,
@@ -231,7 +237,8 @@ impl HostRules {
 
         if let Some(from) = &self.docker_bridge {
             let to = &self.bridge;
-            let unless_published = if self.may_publish() {
+            // The port may be on either side: these are also the replies to a container whose gateway is this host.
+            let unless_published = if self.may_publish() || self.is_gateway() {
                 "ct status & dnat == 0 "
             } else {
                 ""
@@ -242,7 +249,7 @@ impl HostRules {
             );
         }
 
-        if let Some(bridges) = self.docker_bridges_under_policy() {
+        if let Some(bridges) = self.docker_bridges_behind_gateway() {
             // Docker before version 28 leaves this drop to the chain's policy, and Weft's accept rules come before that.
             let from = &self.bridge;
             rule(
@@ -340,11 +347,11 @@ impl HostRules {
         close_chain(text);
     }
 
-    /// Returns the set of the names of Docker's bridges, if there are any and container policy is on.
-    fn docker_bridges_under_policy(&self) -> Option<String> {
+    /// Returns the set of the names of Docker's bridges, if there are any and this host is a gateway.
+    fn docker_bridges_behind_gateway(&self) -> Option<String> {
         let mut bridges = self.blocked_ports.source_interfaces.clone();
         bridges.remove(&self.bridge);
-        (self.has_container_policy && !bridges.is_empty()).then(|| names(&bridges))
+        (self.is_gateway() && !bridges.is_empty()).then(|| names(&bridges))
     }
 
     /// Masquerades Docker's containers when they connect to a port that Weft publishes. Docker drops replies that are addressed

@@ -29,6 +29,10 @@ pub(crate) const NETWORK_ROUTES: Table =
     Table::new("inet weft_networks", Role::Plain, &["forward"]);
 /// Publishes the ports of Podman's containers that have started without container policy.
 pub const PORTS: Table = Table::new("inet weft_ports", Role::Plain, &["loopback_guard"]);
+/// Leads ports of the host to services on any host.
+pub const SERVICES: Table = Table::new("inet weft_services", Role::Plain, &["loopback_guard"]);
+/// The tables that publish ports, apart from those of policy.
+pub const PUBLISHING: [Table; 2] = [PORTS, SERVICES];
 /// The two tables that enforce policy, and their copies that filter while those are replaced.
 pub(crate) const POLICY: [Table; 4] = [
     Table::new("inet weft_policy", Role::Bridged, &["ingress_forward"]),
@@ -51,6 +55,7 @@ pub(crate) fn all() -> impl Iterator<Item = Table> {
         NETWORK_PORTS,
         NETWORK_ROUTES,
         PORTS,
+        SERVICES,
         SCRATCH,
     ];
     single.into_iter().chain(POLICY)

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, SocketAddrV4};
 
 use libc::NETLINK_NETFILTER;
 use netlink_packet_core::NLM_F_DUMP;
@@ -80,6 +80,24 @@ pub fn delete_udp_entries_to(has_port: &dyn Fn(u16) -> bool) -> io::Result<()> {
     })
 }
 
+/// Deletes the entry of one UDP flow, without a walk through the table. `server` is its address before any translation.
+pub(crate) fn delete_udp_entry(client: SocketAddrV4, server: SocketAddrV4) -> io::Result<()> {
+    let addresses = [
+        attribute(IP_SOURCE, &client.ip().octets()),
+        attribute(IP_DESTINATION, &server.ip().octets()),
+    ];
+    let transport = [
+        attribute(PROTOCOL_NUMBER, &[libc::IPPROTO_UDP as u8]),
+        attribute(SOURCE_PORT, &client.port().to_be_bytes()),
+        attribute(DESTINATION_PORT, &server.port().to_be_bytes()),
+    ];
+    let tuple = [nest(TUPLE_IP, &addresses), nest(TUPLE_PROTOCOL, &transport)];
+    let key = joined(&HEADER, &[nest(TUPLE_ORIGINAL, &tuple)]);
+
+    let has_expired = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
+    send_all((NETLINK_NETFILTER, DELETE), &[key], has_expired)
+}
+
 /// A tracked connection, with its destination after any translation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Connection {
@@ -99,6 +117,20 @@ pub struct Connection {
 pub fn delete_entries_where(should_delete: &dyn Fn(Connection) -> bool) -> io::Result<()> {
     delete_listed(HEADER_BOTH, &[], &|entry| {
         parse(entry).is_some_and(should_delete)
+    })
+}
+
+/// Like [`delete_entries_where`], and also tells whether the server has sent a packet.
+pub fn delete_entries_by_answer(
+    should_delete: &dyn Fn(Connection, bool) -> bool,
+) -> io::Result<()> {
+    /// `CTA_STATUS`, and its bit `IPS_SEEN_REPLY`.
+    const STATUS: u16 = 3;
+    const SEEN_REPLY: u8 = 2;
+    delete_listed(HEADER_BOTH, &[], &|entry| {
+        let low_byte = find(entry, STATUS).and_then(<[u8]>::last);
+        let is_answered = low_byte.is_none_or(|byte| byte & SEEN_REPLY != 0);
+        parse(entry).is_some_and(|connection| should_delete(connection, is_answered))
     })
 }
 

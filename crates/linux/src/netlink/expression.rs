@@ -102,12 +102,13 @@ impl Expression {
 }
 
 impl SetElement {
-    /// Returns an attribute with a list of one element.
-    pub(super) fn encode_key(kind: u16, key: &[u8]) -> Bytes {
-        nest(kind, &[nest(LIST_ELEMENT, &[constant(ELEMENT_KEY, key)])])
+    /// Returns an attribute with a list of elements.
+    pub(super) fn encode_keys(kind: u16, keys: &[&[u8]]) -> Bytes {
+        let element = |key: &&[u8]| nest(LIST_ELEMENT, &[constant(ELEMENT_KEY, key)]);
+        nest(kind, &Vec::from_iter(keys.iter().map(element)))
     }
 
-    /// Like [`encode_key`](Self::encode_key), for an element that expires.
+    /// Like [`encode_keys`](Self::encode_keys), for one element that expires.
     pub(super) fn encode_timed(kind: u16, key: &[u8], timeout: Duration) -> Bytes {
         let millis = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let parts = [
@@ -177,6 +178,14 @@ pub(crate) enum Match<'a> {
     Icmpv6Type(u8),
     /// The packet arrived on an interface whose name begins with this: `iifname "PREFIX*"`.
     InputPrefix(&'a str),
+    /// The packet arrived on the interface with this index: `iif INDEX`.
+    InputIndex(u32),
+    /// The packet arrived on an interface in this link group: `iifgroup GROUP`.
+    InputGroup(u32),
+    /// The packet is a reply in its connection: `ct direction reply`.
+    Reply,
+    /// The mark of the packet's connection has this bit.
+    ConnectionMark(u32),
     /// The IPv4 packet has another source address: `ip saddr != ADDRESS`.
     NotSource(Ipv4Addr),
     /// The packet has this IP protocol number, and a destination port from the first to the second.
@@ -187,15 +196,42 @@ pub(crate) enum Match<'a> {
     NotForThisHost,
     /// A local socket would receive the packet: `socket transparent <= 1`.
     HasSocket,
+    /// The IPv4 packet comes from this address and UDP port.
+    DatagramFrom(SocketAddrV4),
+    /// The flag with this name is set, or not. A flag is a set that has at most the element [`FLAG_ELEMENT`].
+    Flag(&'a str, bool),
+    /// The bytes at an offset from the transport header are in a set, after [`CASE_MASK`] is applied to each.
+    FoldedBytesIn {
+        offset: u32,
+        length: u32,
+        set: &'a str,
+    },
+    /// Sets the flag with this name, and matches.
+    SettingFlag(&'a str),
 }
+
+/// The element of a [flag](Match::Flag) that is set: the IP version of the packets that look at it.
+pub(crate) const FLAG_ELEMENT: [u8; 1] = [NFPROTO_IPV4];
+/// Clears the bit in which the two cases of an ASCII letter differ.
+pub(crate) const CASE_MASK: u8 = !0x20;
 
 /// What an nftables rule that Weft writes does with a packet.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Action {
     Accept,
     Drop,
+    /// Sets this bit in the mark of the packet's connection.
+    MarkConnection(u32),
+    /// Sets this bit in the packet's mark.
+    MarkPacket(u32),
     /// Changes the destination address, and the port if one is given.
     Dnat(Ipv4Addr, Option<u16>),
+    /// Changes the source port of a UDP datagram, and keeps it out of connection tracking.
+    UntrackedFrom(u16),
+    /// Likewise for its destination port.
+    UntrackedTo(u16),
+    /// Overwrites two bytes of a TCP segment, at this offset from its header.
+    OverwriteSegment(u32, [u8; 2]),
 }
 
 impl Action {
@@ -209,6 +245,33 @@ impl Action {
         match self {
             Self::Accept => verdict(libc::NF_ACCEPT),
             Self::Drop => verdict(libc::NF_DROP),
+            Self::MarkConnection(bit) => {
+                let store = [word(KEY, CT_MARK), word(CT_SOURCE, REGISTER)];
+                vec![
+                    connection(CT_MARK),
+                    change_bits(!bit, bit),
+                    step("ct", &store),
+                ]
+            }
+            Self::MarkPacket(bit) => {
+                let store = [word(KEY, META_MARK), word(META_SOURCE, REGISTER)];
+                vec![
+                    meta(META_MARK),
+                    change_bits(!bit, bit),
+                    step("meta", &store),
+                ]
+            }
+            Self::UntrackedFrom(port) | Self::UntrackedTo(port) => {
+                let offset = if matches!(self, Self::UntrackedFrom(_)) {
+                    0
+                } else {
+                    2
+                };
+                let mut steps = overwrite(offset, port.to_be_bytes(), UDP_CHECKSUM_OFFSET);
+                steps.push(step("notrack", &[]));
+                steps
+            }
+            Self::OverwriteSegment(offset, bytes) => overwrite(offset, bytes, TCP_CHECKSUM_OFFSET),
             Self::Dnat(address, port) => {
                 let mut steps = vec![immediate(
                     REGISTER,
@@ -270,11 +333,23 @@ impl Match<'_> {
             Self::InputPrefix(prefix) => {
                 vec![meta(META_INPUT_NAME), compare(EQUAL, prefix.as_bytes())]
             }
+            Self::InputIndex(index) => meta_equals(META_INPUT_INDEX, index),
+            Self::InputGroup(group) => meta_equals(META_INPUT_GROUP, group),
+            Self::Reply => vec![connection(CT_DIRECTION), compare(EQUAL, &[REPLY])],
+            Self::ConnectionMark(bit) => has_connection_mark(bit),
             Self::NotSource(address) => vec![
                 payload(NETWORK_HEADER, 12, 4),
                 compare(NOT_EQUAL, &address.octets()),
             ],
             Self::Unreachable(address) => unreachable(address),
+            Self::DatagramFrom(source) => datagram_from(source),
+            Self::Flag(set, is_set) => vec![meta(META_IP_VERSION), lookup(set, is_set)],
+            Self::SettingFlag(set) => vec![meta(META_IP_VERSION), add_to(set)],
+            Self::FoldedBytesIn {
+                offset,
+                length,
+                set,
+            } => folded_bytes_in(offset, length, set),
             Self::NotForThisHost => {
                 let lookup = [
                     word(FIRST_REGISTER, REGISTER),
@@ -307,6 +382,35 @@ fn meta(key: u32) -> Bytes {
     step("meta", &[word(FIRST_REGISTER, REGISTER), word(KEY, key)])
 }
 
+fn meta_equals(key: u32, value: u32) -> Vec<Bytes> {
+    vec![meta(key), compare(EQUAL, &value.to_ne_bytes())]
+}
+
+fn connection(key: u32) -> Bytes {
+    step("ct", &[word(FIRST_REGISTER, REGISTER), word(KEY, key)])
+}
+
+fn has_connection_mark(bit: u32) -> Vec<Bytes> {
+    let is_set = compare(EQUAL, &bit.to_ne_bytes());
+    vec![connection(CT_MARK), change_bits(bit, 0), is_set]
+}
+
+/// Keeps the `kept` bits of the loaded number, and then flips the `flipped` ones.
+fn change_bits(kept: u32, flipped: u32) -> Bytes {
+    bitwise(&kept.to_ne_bytes(), &flipped.to_ne_bytes())
+}
+
+fn bitwise(mask: &[u8], xor: &[u8]) -> Bytes {
+    let all = [
+        word(FIRST_REGISTER, REGISTER),
+        word(BITWISE_DESTINATION, REGISTER),
+        word(BITWISE_LENGTH, mask.len() as u32),
+        constant(BITWISE_MASK, mask),
+        constant(BITWISE_XOR, xor),
+    ];
+    step("bitwise", &all)
+}
+
 fn unreachable(address: SocketAddrV4) -> Vec<Bytes> {
     // The quoted packet follows the ICMP header of 8 bytes, and its IP header has 20.
     vec![
@@ -321,6 +425,76 @@ fn unreachable(address: SocketAddrV4) -> Vec<Bytes> {
     ]
 }
 
+fn datagram_from(source: SocketAddrV4) -> Vec<Bytes> {
+    vec![
+        payload(NETWORK_HEADER, 12, 4),
+        compare(EQUAL, &source.ip().octets()),
+        meta(META_TRANSPORT),
+        compare(EQUAL, &[libc::IPPROTO_UDP as u8]),
+        payload(TRANSPORT_HEADER, 0, 2),
+        compare(EQUAL, &source.port().to_be_bytes()),
+    ]
+}
+
+/// A mask covers one register, so a longer key is loaded into consecutive ones.
+fn folded_bytes_in(offset: u32, length: u32, set: &str) -> Vec<Bytes> {
+    let mut steps = Vec::new();
+    for (register, start) in (REGISTER..).zip((0..length).step_by(REGISTER_BYTES as usize)) {
+        let count = (length - start).min(REGISTER_BYTES);
+        let load = [
+            word(FIRST_REGISTER, register),
+            word(PAYLOAD_HEADER, TRANSPORT_HEADER),
+            word(PAYLOAD_OFFSET, offset + start),
+            word(PAYLOAD_LENGTH, count),
+        ];
+        let masking = [
+            word(FIRST_REGISTER, register),
+            word(BITWISE_DESTINATION, register),
+            word(BITWISE_LENGTH, count),
+            constant(BITWISE_MASK, &vec![CASE_MASK; count as usize]),
+            constant(BITWISE_XOR, &vec![0; count as usize]),
+        ];
+        steps.extend([step("payload", &load), step("bitwise", &masking)]);
+    }
+    steps.push(lookup(set, true));
+    steps
+}
+
+fn lookup(set: &str, is_member: bool) -> Bytes {
+    let all = [
+        text(LOOKUP_SET, set),
+        word(LOOKUP_SOURCE, REGISTER),
+        word(LOOKUP_FLAGS, if is_member { 0 } else { LOOKUP_INVERTED }),
+    ];
+    step("lookup", &all)
+}
+
+fn add_to(set: &str) -> Bytes {
+    let all = [
+        text(DYNSET_SET, set),
+        word(DYNSET_OPERATION, DYNSET_ADD),
+        word(DYNSET_KEY, REGISTER),
+    ];
+    step("dynset", &all)
+}
+
+/// Writes two bytes at an offset from the transport header, and corrects its checksum.
+fn overwrite(offset: u32, bytes: [u8; 2], checksum_offset: u32) -> Vec<Bytes> {
+    let value = [
+        word(FIRST_REGISTER, REGISTER),
+        constant(IMMEDIATE_DATA, &bytes),
+    ];
+    let write = [
+        word(PAYLOAD_SOURCE, REGISTER),
+        word(PAYLOAD_HEADER, TRANSPORT_HEADER),
+        word(PAYLOAD_OFFSET, offset),
+        word(PAYLOAD_LENGTH, 2),
+        word(PAYLOAD_CHECKSUM_TYPE, INTERNET_CHECKSUM),
+        word(PAYLOAD_CHECKSUM_OFFSET, checksum_offset),
+    ];
+    vec![step("immediate", &value), step("payload", &write)]
+}
+
 fn destination(subnet: Cidr) -> Vec<Bytes> {
     // The offset and the length of the destination address in the IP header.
     let (offset, length, address) = match subnet.network().address() {
@@ -332,14 +506,7 @@ fn destination(subnet: Cidr) -> Vec<Bytes> {
     let mask = (!u128::MAX.unbounded_shr(prefix)).to_be_bytes();
     let mut expressions = vec![payload(NETWORK_HEADER, offset, length)];
     if prefix < length * 8 {
-        let masking = [
-            word(FIRST_REGISTER, REGISTER),
-            word(BITWISE_DESTINATION, REGISTER),
-            word(BITWISE_LENGTH, length),
-            constant(BITWISE_MASK, &mask[..address.len()]),
-            constant(BITWISE_XOR, &vec![0; address.len()]),
-        ];
-        expressions.push(step("bitwise", &masking));
+        expressions.push(bitwise(&mask[..address.len()], &vec![0; address.len()]));
     }
     expressions.push(compare(EQUAL, &address));
     expressions
@@ -385,6 +552,9 @@ const EXPRESSION_DATA: u16 = 2;
 const FIRST_REGISTER: u16 = 1;
 /// What `meta` or `ct` loads.
 const KEY: u16 = 2;
+/// The register from which `meta` or `ct` stores.
+const META_SOURCE: u16 = 3;
+const CT_SOURCE: u16 = 4;
 const IMMEDIATE_DATA: u16 = 2;
 const LIMIT_FLAGS: u16 = 5;
 const BITWISE_DESTINATION: u16 = 2;
@@ -394,10 +564,18 @@ const BITWISE_XOR: u16 = 5;
 const CMP_OPERATOR: u16 = 2;
 const CMP_DATA: u16 = 3;
 const LOOKUP_SET: u16 = 1;
+const LOOKUP_SOURCE: u16 = 2;
 const LOOKUP_DESTINATION: u16 = 3;
+const LOOKUP_FLAGS: u16 = 5;
+const DYNSET_SET: u16 = 1;
+const DYNSET_OPERATION: u16 = 3;
+const DYNSET_KEY: u16 = 4;
 const PAYLOAD_HEADER: u16 = 2;
 const PAYLOAD_OFFSET: u16 = 3;
 const PAYLOAD_LENGTH: u16 = 4;
+const PAYLOAD_SOURCE: u16 = 5;
+const PAYLOAD_CHECKSUM_TYPE: u16 = 6;
+const PAYLOAD_CHECKSUM_OFFSET: u16 = 7;
 const DATA_VALUE: u16 = 1;
 const DATA_VERDICT: u16 = 2;
 const VERDICT_CODE: u16 = 1;
@@ -422,20 +600,35 @@ const NAT_DESTINATION: u32 = 1;
 const FIB_ADDRESS_TYPE: u32 = 3;
 const FIB_BY_DESTINATION: u32 = 2;
 const SOCKET_TRANSPARENT: u32 = 0;
+/// `NFT_LOOKUP_F_INV`, `NFT_DYNSET_OP_ADD` and `NFT_PAYLOAD_CSUM_INET`.
+const LOOKUP_INVERTED: u32 = 1;
+const DYNSET_ADD: u32 = 0;
+const INTERNET_CHECKSUM: u32 = 1;
+/// Where the checksum is in a transport header.
+const UDP_CHECKSUM_OFFSET: u32 = 6;
+const TCP_CHECKSUM_OFFSET: u32 = 16;
 /// The ICMP type "destination unreachable".
 const ICMP_UNREACHABLE: u8 = 3;
 /// `NFT_REG_*`.
 const VERDICT_REGISTER: u32 = 0;
 const REGISTER: u32 = 1;
 const SECOND_REGISTER: u32 = 2;
+const REGISTER_BYTES: u32 = 16;
 /// `NFT_META_*`.
+const META_MARK: u32 = 3;
+const META_INPUT_INDEX: u32 = 4;
 const META_INPUT_NAME: u32 = 6;
 const META_OUTPUT_NAME: u32 = 7;
 const META_IP_VERSION: u32 = 15;
 const META_TRANSPORT: u32 = 16;
 const META_PACKET_TYPE: u32 = 19;
-/// `NFT_CT_STATE`.
+const META_INPUT_GROUP: u32 = 21;
+/// `NFT_CT_*`.
 const CT_STATE: u32 = 0;
+const CT_DIRECTION: u32 = 1;
+const CT_MARK: u32 = 3;
+/// `IP_CT_DIR_REPLY`.
+const REPLY: u8 = 1;
 /// `NFT_LIMIT_F_INV`.
 const LIMIT_OVER: u32 = 1;
 /// `NFT_CMP_*`.

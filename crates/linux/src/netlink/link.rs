@@ -6,7 +6,7 @@ use host::{IfaliasTag, Link, LinkKind};
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_route::link::{
     BridgePortState, InfoBridge, InfoBridgePort, InfoData, InfoKind, InfoPortData, InfoVeth,
-    InfoVxlan, LinkAttribute, LinkExtMask, LinkFlags, LinkInfo, LinkMessage,
+    InfoVxlan, LinkAttribute, LinkExtMask, LinkFlags, LinkInfo, LinkMessage, Prop,
 };
 use netlink_packet_route::nsid::{NsIdAttribute, NsIdMessage};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
@@ -302,6 +302,19 @@ impl Netlink {
             &format!("set {what} of"),
             &link.name,
         )
+    }
+
+    /// Gives a link a further name by which requests can refer to it.
+    pub(crate) fn add_alternative_name(
+        &mut self,
+        link: &Link,
+        name: &str,
+    ) -> Result<(), LinkError> {
+        let mut message = message_for(link.index);
+        let names = vec![Prop::AltIfName(name.to_owned())];
+        message.attributes = vec![LinkAttribute::PropList(names)];
+        let message = RouteNetlinkMessage::NewLinkProp(message);
+        self.act(message, CREATE, "add the alternative name", name)
     }
 
     /// Sets hairpin mode, which lets frames leave by the bridge port that they arrived on.

@@ -63,6 +63,15 @@ impl Hook {
         }
     }
 
+    /// Returns the hook of a chain for local packets, which are routed again if it changes their mark.
+    pub(crate) const fn route(priority: i32) -> Self {
+        Self {
+            chain_type: "route",
+            number: libc::NF_INET_LOCAL_OUT,
+            priority,
+        }
+    }
+
     /// Returns the hook of a chain that filters.
     pub(crate) const fn filter(number: i32, priority: i32) -> Self {
         Self {
@@ -156,13 +165,56 @@ impl<'t> Transaction<'t> {
 
     /// Adds the element `key` to a named set if `is_present`, and otherwise deletes it.
     pub(crate) fn set_element(&mut self, set: &str, key: &[u8], is_present: bool) {
-        let list = SetElement::encode_key(ELEMENTS_LIST, key);
+        self.set_elements(set, &[key], is_present);
+    }
+
+    /// Like [`set_element`](Self::set_element), for any number of elements.
+    pub(crate) fn set_elements(&mut self, set: &str, keys: &[&[u8]], is_present: bool) {
+        /// This many of the longest keys fit into one attribute.
+        const KEYS_MAX: usize = 512;
+
         let kind = if is_present {
             NEW_ELEMENTS
         } else {
             DELETE_ELEMENTS
         };
-        self.push(kind, 0, vec![text(ELEMENTS_SET, set), list]);
+        for part in keys.chunks(KEYS_MAX) {
+            let list = SetElement::encode_keys(ELEMENTS_LIST, part);
+            self.push(kind, 0, vec![text(ELEMENTS_SET, set), list]);
+        }
+    }
+
+    /// Creates a set whose keys have this many bytes, or deletes the elements of an existing one.
+    pub(crate) fn add_empty_set(&mut self, set: &str, key_bytes: u32) {
+        self.add_set(set, (TYPE_INTEGER, key_bytes), Vec::new());
+        self.empty_set(set);
+    }
+
+    /// Creates a [flag](Match::Flag), unless it exists.
+    pub(crate) fn add_flag(&mut self, flag: &str) {
+        // The kernel looks through a set that rules can change once a second, unless the set has an interval of its own.
+        let never_millis = u32::MAX / 2;
+        let all = vec![
+            attribute(SET_FLAGS, &SET_DYNAMIC_WITH_TIMEOUTS.to_be_bytes()),
+            attribute(SET_GC_INTERVAL, &never_millis.to_be_bytes()),
+        ];
+        self.add_set(flag, (TYPE_IP_VERSION, 1), all);
+    }
+
+    fn add_set(&mut self, set: &str, (key_type, key_bytes): (u32, u32), mut all: Vec<Bytes>) {
+        all.extend([
+            text(SET_NAME, set),
+            attribute(SET_KEY_TYPE, &key_type.to_be_bytes()),
+            attribute(SET_KEY_LENGTH, &key_bytes.to_be_bytes()),
+            // It is required, but rules find the set by its name.
+            attribute(SET_ID, &0_u32.to_be_bytes()),
+        ]);
+        self.push(NEW_SET, NLM_F_CREATE, all);
+    }
+
+    /// Deletes all elements of a set.
+    pub(crate) fn empty_set(&mut self, set: &str) {
+        self.push(DELETE_ELEMENTS, 0, vec![text(ELEMENTS_SET, set)]);
     }
 
     /// Adds an element that expires. Kernels before 6.12 leave the timeout of an existing one as it is.
@@ -488,6 +540,7 @@ const GET_CHAIN: u16 = 4;
 const NEW_RULE: u16 = 6;
 const GET_RULE: u16 = 7;
 const DELETE_RULE: u16 = 8;
+const NEW_SET: u16 = 9;
 const NEW_ELEMENTS: u16 = 12;
 const GET_ELEMENTS: u16 = 13;
 const DELETE_ELEMENTS: u16 = 14;
@@ -507,8 +560,19 @@ const RULE_HANDLE: u16 = 3;
 const RULE_EXPRESSIONS: u16 = 4;
 const RULE_POSITION: u16 = 6;
 const RULE_USER_DATA: u16 = 7;
+const SET_NAME: u16 = 2;
+const SET_FLAGS: u16 = 3;
+const SET_KEY_TYPE: u16 = 4;
+const SET_KEY_LENGTH: u16 = 5;
+const SET_ID: u16 = 10;
+const SET_GC_INTERVAL: u16 = 12;
 const ELEMENTS_SET: u16 = 2;
 const ELEMENTS_LIST: u16 = 3;
+/// `NFT_SET_EVAL` and `NFT_SET_TIMEOUT`.
+const SET_DYNAMIC_WITH_TIMEOUTS: u32 = 0x20 | 0x10;
+/// The types by which `nft` prints a set's keys.
+const TYPE_IP_VERSION: u32 = 2;
+const TYPE_INTEGER: u32 = 4;
 /// `NF_DROP`.
 const POLICY_DROP: u32 = 0;
 /// `NFTNL_UDATA_RULE_COMMENT`.

@@ -2,18 +2,54 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use netlink_packet_core::{NLM_F_CREATE, NLM_F_EXCL, NetlinkMessage, NetlinkPayload};
+use netlink_packet_core::{
+    NLM_F_CREATE, NLM_F_EXCL, NLM_F_REPLACE, NetlinkMessage, NetlinkPayload,
+};
 use netlink_packet_route::route::{
-    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteProtocol, RouteScope,
-    RouteType,
+    RouteAddress, RouteAttribute, RouteFlags, RouteHeader, RouteMessage, RouteMetric,
+    RouteProtocol, RouteScope, RouteType,
 };
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use wire::Cidr;
 
 use super::{Link, LinkError, Netlink};
 
-/// The metric of Weft's unreachable routes. It ranks them after all usual routes, and identifies them.
-const UNREACHABLE_METRIC: u32 = u32::from_be_bytes(*b"weft");
+/// The table that `ip route` shows.
+pub(crate) const MAIN_TABLE: u8 = RouteHeader::RT_TABLE_MAIN;
+/// The metric of the route that the kernel adds with an IPv6 address.
+const IPV6_PREFIX_METRIC: u32 = 256;
+
+/// What an unreachable route of Weft's is for. The value is its metric, which ranks it after all usual routes and identifies it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[repr(u32)]
+pub(crate) enum Unreachable {
+    /// It keeps the packets for a tunnel from leaving in clear.
+    Tunnel = u32::from_be_bytes(*b"weft"),
+    /// It shows other programs that a subnet is in use.
+    Reserved,
+}
+
+/// An IP version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Family {
+    /// IPv4.
+    Ipv4,
+    /// IPv6.
+    Ipv6,
+}
+
+impl Family {
+    /// Both versions.
+    pub const ALL: [Self; 2] = [Self::Ipv4, Self::Ipv6];
+
+    /// Returns the version of an address.
+    pub const fn of(address: IpAddr) -> Self {
+        match address {
+            IpAddr::V4(_) => Self::Ipv4,
+            IpAddr::V6(_) => Self::Ipv6,
+        }
+    }
+}
 
 /// A unicast route.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -34,9 +70,11 @@ impl Netlink {
         let mut routes = Vec::new();
         for family in [AddressFamily::Inet, AddressFamily::Inet6] {
             let is_of_family = |route: &Route| self::family(route.destination.address()) == family;
-            routes.extend(self.main_table(family, RouteType::Unicast, |reply| {
-                route_of(&reply, RouteType::Unicast).filter(is_of_family)
-            })?);
+            routes.extend(
+                self.routes_in(MAIN_TABLE, family, RouteType::Unicast, |reply| {
+                    route_of(&reply, RouteType::Unicast).filter(is_of_family)
+                })?,
+            );
         }
         Ok(routes)
     }
@@ -61,16 +99,17 @@ impl Netlink {
         })
     }
 
-    /// Lists the main table's routes of one type. A router can have a million routes in other tables.
-    fn main_table<T>(
+    /// Lists one table's routes of one type. A router can have a million routes in other tables.
+    pub(super) fn routes_in<T>(
         &mut self,
+        table: u8,
         family: AddressFamily,
         kind: RouteType,
         read: impl Fn(RouteNetlinkMessage) -> Option<T>,
     ) -> Result<Vec<T>, LinkError> {
         let mut query = RouteMessage::default();
         query.header.address_family = family;
-        query.header.table = RouteHeader::RT_TABLE_MAIN;
+        query.header.table = table;
         query.header.kind = kind;
         match self.dump_matching(&RouteNetlinkMessage::GetRoute(query), "list routes", read) {
             // The kernel creates a table with its first route.
@@ -123,10 +162,40 @@ impl Netlink {
         }
     }
 
+    /// Replaces the route that the kernel has added with the link's address `own` by one with an MTU.
+    pub(crate) fn replace_prefix_route(
+        &mut self,
+        link: &Link,
+        destination: Cidr,
+        own: IpAddr,
+        mtu_bytes: u32,
+    ) -> Result<(), LinkError> {
+        let mut message = message_for(link, destination, None);
+        message.header.protocol = RouteProtocol::Kernel;
+        message.attributes.extend([
+            RouteAttribute::Metrics(vec![RouteMetric::Mtu(mtu_bytes)]),
+            match own {
+                IpAddr::V4(_) => RouteAttribute::PrefSource(address(own)),
+                IpAddr::V6(_) => RouteAttribute::Priority(IPV6_PREFIX_METRIC),
+            },
+        ]);
+        let name = format!("route {destination} on {}", link.name);
+        self.act(
+            RouteNetlinkMessage::NewRoute(message),
+            NLM_F_CREATE | NLM_F_REPLACE,
+            "change",
+            &name,
+        )
+    }
+
     /// Adds a route of type `unreachable` with a high metric, so that it applies only while no other route has the same
     /// prefix. Returns `false` if it exists.
-    pub(crate) fn add_unreachable_route(&mut self, destination: Cidr) -> Result<bool, LinkError> {
-        let message = RouteNetlinkMessage::NewRoute(unreachable_route(destination));
+    pub(crate) fn add_unreachable_route(
+        &mut self,
+        purpose: Unreachable,
+        destination: Cidr,
+    ) -> Result<bool, LinkError> {
+        let message = RouteNetlinkMessage::NewRoute(unreachable_route(purpose, destination));
         let name = format!("unreachable route {destination}");
         match self.act(message, NLM_F_CREATE | NLM_F_EXCL, "add", &name) {
             Ok(()) => Ok(true),
@@ -136,24 +205,36 @@ impl Netlink {
     }
 
     /// Returns the destinations of the unreachable routes that any Weft daemon has added.
-    pub(crate) fn unreachable_routes(&mut self) -> Result<Vec<Cidr>, LinkError> {
-        self.main_table(AddressFamily::Inet, RouteType::Unreachable, |reply| {
-            let RouteNetlinkMessage::NewRoute(message) = &reply else {
-                return None;
-            };
-            let is_ours = message
-                .attributes
-                .contains(&RouteAttribute::Priority(UNREACHABLE_METRIC));
-            let route = route_of(&reply, RouteType::Unreachable).filter(|_| is_ours)?;
-            Some(route.destination)
-        })
+    pub(crate) fn unreachable_routes(
+        &mut self,
+        purpose: Unreachable,
+    ) -> Result<Vec<Cidr>, LinkError> {
+        self.routes_in(
+            MAIN_TABLE,
+            AddressFamily::Inet,
+            RouteType::Unreachable,
+            |reply| {
+                let RouteNetlinkMessage::NewRoute(message) = &reply else {
+                    return None;
+                };
+                let is_ours = message
+                    .attributes
+                    .contains(&RouteAttribute::Priority(purpose as u32));
+                let route = route_of(&reply, RouteType::Unreachable).filter(|_| is_ours)?;
+                Some(route.destination)
+            },
+        )
     }
 
     /// Removes an unreachable route that Weft added.
-    pub(crate) fn delete_unreachable_route(&mut self, destination: Cidr) -> Result<(), LinkError> {
+    pub(crate) fn delete_unreachable_route(
+        &mut self,
+        purpose: Unreachable,
+        destination: Cidr,
+    ) -> Result<(), LinkError> {
         let name = format!("unreachable route {destination}");
         self.act(
-            RouteNetlinkMessage::DelRoute(unreachable_route(destination)),
+            RouteNetlinkMessage::DelRoute(unreachable_route(purpose, destination)),
             0,
             "delete",
             &name,
@@ -242,7 +323,7 @@ pub(super) fn address(ip: IpAddr) -> RouteAddress {
     }
 }
 
-fn family(ip: IpAddr) -> AddressFamily {
+pub(super) fn family(ip: IpAddr) -> AddressFamily {
     match ip {
         IpAddr::V4(_) => AddressFamily::Inet,
         IpAddr::V6(_) => AddressFamily::Inet6,
@@ -261,15 +342,19 @@ pub(super) fn message_for(link: &Link, destination: Cidr, gateway: Option<IpAddr
     message
 }
 
-fn unreachable_route(destination: Cidr) -> RouteMessage {
+fn unreachable_route(purpose: Unreachable, destination: Cidr) -> RouteMessage {
     let mut message = message_to(destination, RouteType::Unreachable);
+    if purpose == Unreachable::Reserved {
+        // Docker considers only routes of this scope.
+        message.header.scope = RouteScope::Link;
+    }
     message
         .attributes
-        .push(RouteAttribute::Priority(UNREACHABLE_METRIC));
+        .push(RouteAttribute::Priority(purpose as u32));
     message
 }
 
-fn message_to(destination: Cidr, kind: RouteType) -> RouteMessage {
+pub(super) fn message_to(destination: Cidr, kind: RouteType) -> RouteMessage {
     let destination = destination.network();
     let mut message = RouteMessage::default();
     message.header.address_family = family(destination.address());

@@ -9,8 +9,9 @@ use netlink_packet_route::route::{
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use wire::Cidr;
 
-use super::route::{message_for, route_in_any_table};
-use super::{Link, LinkError, Netlink, Route};
+use super::policy_routing::DefaultRoute;
+use super::route::{MAIN_TABLE, message_for, route_in_any_table};
+use super::{Family, Link, LinkError, Netlink, Route};
 
 /// A route through a container's interface. The kernel's default applies to each absent attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -66,9 +67,35 @@ impl Netlink {
             if let Some(host) = host.and_then(|ip| Cidr::new(ip, 32)) {
                 self.append(link, &StaticRoute::new(host, None))?;
             }
-            self.append(link, route)?;
+            let metric = self.metric_for(link, route)?;
+            self.append(link, &StaticRoute { metric, ..*route })?;
         }
         Ok(())
+    }
+
+    /// Returns a route's metric, or for an IPv4 default route the next one that no other link has. The kernel takes turns between
+    /// equal default routes, and then sends packets from one interface's address over another.
+    fn metric_for(&mut self, link: &Link, route: &StaticRoute) -> Result<Option<u32>, LinkError> {
+        let destination = route.destination;
+        if destination.prefix_len() > 0 || destination.is_ipv6() || route.table.is_some() {
+            return Ok(route.metric);
+        }
+
+        let defaults = self.default_routes(Family::Ipv4, MAIN_TABLE)?;
+        let is_own = |other: &&DefaultRoute| other.link_index == link.index;
+        let wanted = route.metric.unwrap_or(0);
+        let added = defaults
+            .iter()
+            .filter(is_own)
+            .find(|own| own.gateway == route.gateway && own.metric >= wanted);
+        let is_free = |metric: &u32| {
+            defaults
+                .iter()
+                .all(|other| is_own(&other) || other.metric != *metric)
+        };
+        Ok(added
+            .map(|own| own.metric)
+            .or_else(|| (wanted..=u32::MAX).find(is_free)))
     }
 
     fn append(&mut self, link: &Link, route: &StaticRoute) -> Result<(), LinkError> {

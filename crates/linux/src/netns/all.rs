@@ -2,9 +2,30 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::fd::AsRawFd as _;
 use std::path::Path;
 
-use super::{Netns, NetnsInode};
+use parking_lot::Mutex;
+
+use super::{Netns, NetnsInode, NetnsLocator};
+
+/// The namespace that has neither a process nor a name, but that this process holds open.
+static HELD: Mutex<Option<NetnsLocator>> = Mutex::new(None);
+
+impl Netns {
+    /// Lets this process find the namespace while this value lives, in place of the one before.
+    pub(crate) fn make_findable(&mut self) {
+        self.label = format!("/proc/self/fd/{}", self.file.as_raw_fd());
+        *HELD.lock() = Some(self.locator());
+    }
+
+    /// Returns whether it is the one that this process holds.
+    pub fn is_held(&self) -> bool {
+        HELD.lock()
+            .as_ref()
+            .is_some_and(|held| held.identity == self.identity)
+    }
+}
 
 /// Opens every network namespace except our own, once each. Each comes with the lowest process id in it, if it has a
 /// process.
@@ -22,7 +43,11 @@ pub(crate) fn namespaces() -> Vec<(Option<u32>, Netns)> {
         .map(|pid| (Some(pid), Netns::of_process(pid)));
     let named = names_in(Path::new("/run/netns"));
     let by_name = named.iter().map(|name| (None, Netns::named(name)));
-    for (pid, netns) in by_pid.chain(by_name) {
+    let held = HELD.lock().as_ref().and_then(NetnsLocator::reopen);
+    for (pid, netns) in by_pid
+        .chain(by_name)
+        .chain(held.map(|held| (None, Ok(held))))
+    {
         if let Ok(netns) = netns
             && Some(netns.identity()) != own
         {

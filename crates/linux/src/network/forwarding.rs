@@ -6,17 +6,9 @@
 
 use std::{fs, io};
 
+pub use crate::netlink::Family;
 use crate::netlink::cached_links;
 use crate::system::sysctl::number;
-
-/// An IP version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Family {
-    /// IPv4.
-    Ipv4,
-    /// IPv6.
-    Ipv6,
-}
 
 /// For whom a host forwards. Each number is the value of the sysctl.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -30,9 +22,6 @@ pub enum Scope {
 }
 
 impl Family {
-    /// Both versions.
-    pub const ALL: [Self; 2] = [Self::Ipv4, Self::Ipv6];
-
     /// Returns the name of this IP version's forwarding sysctl.
     pub const fn sysctl(self) -> &'static str {
         match self {

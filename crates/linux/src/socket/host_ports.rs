@@ -7,7 +7,8 @@ use std::os::fd::OwnedFd;
 use policy::Protocol;
 use rustix::io::Errno;
 use rustix::net::{
-    AddressFamily, SocketFlags, SocketType, bind, getsockname, listen, socket_with, sockopt,
+    AddressFamily, Shutdown, SocketFlags, SocketType, bind, getsockname, listen, shutdown,
+    socket_with, sockopt,
 };
 use socket2::Socket;
 
@@ -29,6 +30,24 @@ pub struct Reservation {
 /// Binds a port, or any free one if `port` is 0. Without an address, it binds all addresses of both families. An SCTP port is
 /// only chosen, as the TCP port with its number, because the kernel may lack that protocol.
 pub fn reserve(protocol: Protocol, address: Option<IpAddr>, port: u16) -> io::Result<Reservation> {
+    bind_port(protocol, address, port, true)
+}
+
+/// Like [`reserve`], but the kernel refuses the connections that reach the socket.
+pub fn reserve_closed(
+    protocol: Protocol,
+    address: Option<IpAddr>,
+    port: u16,
+) -> io::Result<Reservation> {
+    bind_port(protocol, address, port, false)
+}
+
+fn bind_port(
+    protocol: Protocol,
+    address: Option<IpAddr>,
+    port: u16,
+    listens: bool,
+) -> io::Result<Reservation> {
     let kind = match protocol {
         Protocol::Tcp | Protocol::Sctp => SocketType::STREAM,
         Protocol::Udp => SocketType::DGRAM,
@@ -53,11 +72,15 @@ pub fn reserve(protocol: Protocol, address: Option<IpAddr>, port: u16) -> io::Re
         // An earlier server's connections in TIME-WAIT must not block this bind, but later binds must fail.
         sockopt::set_socket_reuseaddr(&socket, kind == SocketType::STREAM)?;
         bind(&socket, &SocketAddr::new(ip, port))?;
-        if ip.is_ipv6() && protocol == Protocol::Tcp {
+        let stays_open = listens && ip.is_ipv6() && protocol == Protocol::Tcp;
+        if stays_open {
             listen(&socket, BACKLOG)?;
-        } else {
-            sockopt::set_socket_reuseaddr(&socket, false)?;
+        } else if kind == SocketType::STREAM && port != 0 {
+            // Until a socket has listened, the kernel lets others with SO_REUSEADDR share its port without a check.
+            listen(&socket, BACKLOG)?;
+            shutdown(&socket, Shutdown::Read)?;
         }
+        sockopt::set_socket_reuseaddr(&socket, stays_open)?;
         Ok::<_, Errno>(socket)
     };
 

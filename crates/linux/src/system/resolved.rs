@@ -34,6 +34,11 @@ pub fn route_domain(link: &str, domain: &str, server: SocketAddr) -> io::Result<
     Ok(())
 }
 
+/// Returns whether systemd-resolved runs.
+pub fn is_running() -> bool {
+    std::path::Path::new("/run/systemd/resolve/stub-resolv.conf").exists()
+}
+
 /// Removes the settings of a link.
 pub fn revert(link: &str) -> io::Result<()> {
     run(&["revert", link]).map(drop)

@@ -16,6 +16,21 @@ pub(crate) fn disable_ipv6_link_local(interface: &str) {
     set("ipv6/conf", interface, "addr_gen_mode", 1);
 }
 
+/// Lets an interface receive packets from sources whose route leads over another one.
+pub(crate) fn loosen_reverse_path_filter(interface: &str) {
+    set("ipv4/conf", interface, "rp_filter", 2);
+}
+
+/// Makes a new namespace an IPv4 router whose interfaces can share a subnet, and each answer ARP only for their own addresses.
+pub(crate) fn route_between_alike_interfaces() {
+    for all in ["all", "default"] {
+        for (key, value) in [("forwarding", 1), ("rp_filter", 0), ("arp_ignore", 1)] {
+            set("ipv4/conf", all, key, value);
+        }
+        disable_ipv6(all);
+    }
+}
+
 /// Turns IPv6 off on an interface.
 pub(crate) fn disable_ipv6(interface: &str) {
     set("ipv6/conf", interface, "disable_ipv6", 1);

@@ -9,7 +9,7 @@
 use crate::support::{Space, attach, attachment, attachment_state, cidr, detach, links, weave};
 use linux::container::attach::{AttachError, Sandbox};
 use linux::container::sandbox_reconcile::Containers;
-use linux::netlink::Netlink;
+use linux::netlink::{Netlink, StaticRoute};
 use linux::netns::{Netns, NetnsError};
 use linux::network::bridge::{bridge_state, ensure_bridge};
 use wire::ethernet::MacAddr;
@@ -38,6 +38,31 @@ fn two_attached_containers_reach_each_other() {
         !host.succeeds("ping -c 1 -W 1 10.32.0.1"),
         "the host is not exposed"
     );
+}
+
+#[test]
+#[ignore = "needs root"]
+fn the_first_of_two_default_routes_stays_in_use() {
+    if !lab::require::root() {
+        return;
+    }
+    let (host, container) = (host(), Space::new("c"));
+    for number in [1, 2, 2] {
+        let gateway = format!("10.2.{number}.1");
+        let mut config = attachment(&number.to_string(), &[&format!("10.2.{number}.2/24")]);
+        config.interface = format!("eth{number}");
+        config.multicast_route = false;
+        config.routes = vec![StaticRoute::new(cidr("0.0.0.0/0"), gateway.parse().ok())];
+        host.run(|| attach(&container.netns, &config)).unwrap();
+        container.sh(&format!(
+            "ip neigh replace {gateway} lladdr 02:00:00:00:00:01 dev eth{number} nud stale"
+        ));
+    }
+
+    assert_eq!(container.sh("ip route show default").lines().count(), 2);
+    for _ in 0..4 {
+        assert!(container.sh("ip route get 192.0.2.1").contains("dev eth1"));
+    }
 }
 
 #[test]

@@ -3,9 +3,11 @@
 
 mod attach;
 mod bridge;
+mod default_route;
 mod host;
 mod isolation;
 mod merging;
 mod netns_programs;
 mod proc;
+mod resolver;
 mod support;

@@ -2,22 +2,15 @@
 
 use std::net::Ipv4Addr;
 
-use super::{Form, QueryAction, Responder, Scope, Subject, is_choice_of_ours};
-use crate::key::{Labels, NameKey};
-use crate::message::{Query, QueryType, Reply};
+use super::search::{Owner, search};
+use super::{Form, QueryAction, Responder, Scope, Subject};
+use crate::key::Labels;
+use crate::message::{Query, QueryType, Reply, ResponseCode};
 use crate::zone::{Replica, Zone, ZoneLookup};
 use crate::{Hostname, Network};
 
-/// The result of looking a name up in a client's networks.
-#[derive(Default)]
-struct NetworkLookup<'a> {
-    /// The network in which it has addresses, and its key in the zone.
-    found: Option<(&'a Network, NameKey)>,
-    /// Whether it may exist on a host whose names have not arrived yet.
-    may_arrive: bool,
-    /// Whether it is one of our names behind `one`, `near` or `all`, such as `one.app`, and so must not be forwarded.
-    is_choice: bool,
-}
+/// The key of `dns.podman`, the search domain of Podman's containers. It stands for whichever networks the client has.
+const PODMAN_DOMAIN: &[u8] = b"\x06podman\x03dns";
 
 impl Responder {
     /// Answers a client whose scope has these networks.
@@ -30,16 +23,55 @@ impl Responder {
         limit: usize,
     ) -> QueryAction<'_> {
         let key = query.key();
-        let lookup = find(networks, zone, &key);
-        if let Some((network, key)) = &lookup.found {
-            let name = (key.as_bytes(), Form::InNetwork);
-            let network = std::slice::from_ref(*network);
-            return self.answer_name(zone, (query, message), name, network, limit);
+        let in_podman = key.as_bytes().strip_prefix(PODMAN_DOMAIN);
+        let lookup = search(networks, zone, in_podman.unwrap_or(key.as_bytes()));
+        let is_ours = lookup.is_choice || in_podman.is_some();
+        // Docker's resolver forwards the other types, so that an alias hides none of a public name's records.
+        let is_for_addresses = matches!(
+            query.query_type(),
+            QueryType::A | QueryType::Aaaa | QueryType::Mx
+        );
+        let may_be_link = lookup.owner.is_some() || Labels(key.as_bytes()).count() == 1;
+        if matches!(scope, Scope::Unordered(_)) && is_for_addresses && may_be_link {
+            return QueryAction::Wait;
+        }
+
+        if matches!(scope, Scope::Confined(_)) {
+            let subject = self.subject(zone, key.as_bytes());
+            let is_member = lookup.owner.is_some();
+            if !is_member && is_foreign(&subject, networks, zone) {
+                return self.deny(message);
+            } else if query.query_type() == QueryType::Aaaa && (is_member || is_full_name(&subject))
+            {
+                return self.answer_no_record(query, limit);
+            }
+        }
+
+        match &lookup.owner {
+            Some(Owner::Runtime) => return self.forward(scope, message, limit),
+            Some(Owner::Zone(network, _))
+                if !is_for_addresses && network.is_named() && scope.forwards() && !is_ours =>
+            {
+                return self.forward(scope, message, limit);
+            }
+            Some(Owner::Zone(..)) if lookup.may_be_overtaken => return QueryAction::Wait,
+            Some(Owner::Zone(network, key)) => {
+                let name = (key.as_bytes(), Form::InNetwork);
+                let network = std::slice::from_ref(*network);
+                return self.answer_name(zone, (query, message), name, network, limit);
+            }
+            None => {}
         }
 
         match self.subject(zone, key.as_bytes()) {
             Subject::Name { below, form } if form == Form::WithDomain => {
                 self.answer_name(zone, (query, message), (below, form), networks, limit)
+            }
+            // Reverse names would list the containers of other networks.
+            Subject::Address(address) | Subject::Ipv6Address(address)
+                if is_in_other_network(networks, zone, address) =>
+            {
+                self.deny(message)
             }
             subject @ (Subject::Address(address) | Subject::Ipv6Address(address))
                 if zone.name_of(address).is_some() =>
@@ -57,7 +89,7 @@ impl Responder {
                 QueryAction::Wait
             }
             _ if lookup.may_arrive => QueryAction::Wait,
-            _ if lookup.is_choice => self.deny(message),
+            _ if is_ours => self.deny(message),
             Subject::Name { .. }
             | Subject::Address(_)
             | Subject::Ipv6Address(_)
@@ -65,6 +97,16 @@ impl Responder {
             | Subject::Elsewhere => self.forward(scope, message, limit),
         }
     }
+
+    fn answer_no_record(&mut self, query: &Query<'_>, limit: usize) -> QueryAction<'_> {
+        let reply = Reply::begin(query, self.ttl_secs, limit, &mut self.reply);
+        reply.finish_empty(ResponseCode::NoError, &self.root);
+        QueryAction::Reply(&self.reply)
+    }
+}
+
+fn is_full_name(subject: &Subject<'_>) -> bool {
+    matches!(subject, Subject::Name { form, .. } if *form == Form::WithDomain)
 }
 
 /// Returns the replicas in the networks, or all if none is there.
@@ -80,42 +122,36 @@ pub(super) fn reachable<'a>(
         .filter(move |replica| !has_member || is_member(replica))
 }
 
+/// Returns whether a query is about containers that are in none of the networks.
+fn is_foreign(subject: &Subject<'_>, networks: &[Network], zone: &Zone) -> bool {
+    match *subject {
+        Subject::Name {
+            below,
+            form: Form::WithDomain,
+        } => match zone.resolve(below).0 {
+            ZoneLookup::Addresses(all) => {
+                !all.iter().any(|one| is_in_any(networks, zone, one.address))
+            }
+            ZoneLookup::Empty | ZoneLookup::NxDomain => false,
+        },
+        Subject::Address(address) | Subject::Ipv6Address(address) => {
+            zone.name_of(address).is_some() && !is_in_any(networks, zone, address)
+        }
+        Subject::Name { .. } | Subject::NoAddress | Subject::Elsewhere => false,
+    }
+}
+
 fn is_in_any(networks: &[Network], zone: &Zone, address: Ipv4Addr) -> bool {
     networks
         .iter()
         .any(|network| network.contains(zone, address))
 }
 
-/// Looks a name up as `NAME` and as `NAME.NETWORK` in each network. The first network that has it decides.
-fn find<'a>(networks: &'a [Network], zone: &Zone, key: &NameKey) -> NetworkLookup<'a> {
-    let mut lookup = NetworkLookup::default();
-    for network in networks {
-        let is_qualified = key.as_bytes().starts_with(network.key());
-        let forms = [key.under(network.key()), is_qualified.then(|| key.clone())];
-
-        for in_network in forms.into_iter().flatten() {
-            let below = in_network.as_bytes();
-            let short = &below[network.key().len()..];
-            if short.is_empty() {
-                continue;
-            }
-            if let (ZoneLookup::Addresses(replicas), _) = zone.resolve(below)
-                && replicas
-                    .iter()
-                    .any(|replica| network.counts(zone, replica.address))
-            {
-                lookup.found = Some((network, in_network));
-                return lookup;
-            }
-
-            // An alias with a dot may shadow a public name on purpose. That name is forwarded again once the container is gone.
-            let is_choice = is_choice_of_ours(zone, short, below);
-            let is_ours = is_choice || Labels(short).count() == 1 || zone.knows(below);
-            lookup.may_arrive |= is_ours && zone.may_arrive(below);
-            lookup.is_choice |= is_choice;
-        }
-    }
-    lookup
+/// Returns whether a client of named networks asks about an address in another named network.
+fn is_in_other_network(networks: &[Network], zone: &Zone, address: Ipv4Addr) -> bool {
+    networks.iter().any(Network::is_named)
+        && !is_in_any(networks, zone, address)
+        && zone.is_in_some_network(address)
 }
 
 /// Returns the reverse name of an address in one of the networks, without the domain: `CONTAINER.NETWORK`.

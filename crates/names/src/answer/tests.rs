@@ -357,6 +357,33 @@ fn a_client_gets_the_addresses_in_all_parts_of_its_network() {
 }
 
 #[test]
+fn a_client_gets_no_reverse_names_of_another_named_network() {
+    let mut story = Story::new();
+    story.change("+ db.back.weave.local 10.40.0.1").unwrap();
+    story.change("+ job.other.weave.local 10.42.0.1").unwrap();
+    let [own, other] = ["10.40.0.0/22", "10.42.0.0/22"].map(|subnet| subnet.parse().unwrap());
+    story
+        .zone
+        .set_parts([(own, [].into()), (other, [].into())].into());
+    let scope = Scope::Networks {
+        networks: vec![Network::new("back", own)],
+        forwards: true,
+    };
+
+    for (scope, name, expected) in [
+        (&scope, "1.0.40.10.in-addr.arpa", "db.back."),
+        (&scope, "1.0.42.10.in-addr.arpa", "NXDOMAIN"),
+        (
+            &Scope::Domain,
+            "1.0.42.10.in-addr.arpa",
+            "job.other.weave.local.",
+        ),
+    ] {
+        assert_eq!(story.summary(scope, Rtype::PTR, name), expected, "{name}");
+    }
+}
+
+#[test]
 fn a_client_in_named_networks_gets_only_their_names_and_addresses() {
     let mut story = Story::new();
     for line in [

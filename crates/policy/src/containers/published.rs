@@ -196,6 +196,11 @@ pub fn render_published(
         addresses.map(|to| format!("ct status dnat iifname \"{bridge}\" {to} masquerade")),
     );
 
+    replacement(&table, name)
+}
+
+/// Returns the transaction that replaces the table `FAMILY NAME`.
+pub(super) fn replacement(table: &Table, name: &str) -> String {
     let commands = table.commands(&Table::default(), name);
     format!("add table {name}\ndelete table {name}\nadd table {name}\n{commands}")
 }
@@ -231,6 +236,16 @@ pub(super) fn add_chains(
         }
     }
 
+    add_translations(table, bridge, destinations, sources);
+}
+
+/// Adds the rules for the `destinations` of connections to the host's addresses, and for the `sources` of the translated ones.
+pub(super) fn add_translations(
+    table: &mut Table,
+    bridge: &str,
+    destinations: Vec<String>,
+    sources: Vec<String>,
+) {
     table.chain("published", None, destinations);
     table.chain("published_sources", None, sources);
 

@@ -133,9 +133,15 @@ catalogue! {
     /// The Docker Engine has stopped answering.
     DockerEngineDown, "docker-engine-down", Warning,
         "start Docker; if this host no longer uses it, run 'weft reload'";
-    /// A container of a listed Compose project is on the wrong host, or was not created for the listing.
+    /// A container of a Compose project that spans hosts is on the wrong host, or was created without the placement.
     ComposeMisplaced, "compose-misplaced", Warning,
-        "remove the container if its service runs on another host; otherwise run 'weft compose' with this host's services in the project's directory, and then the commands that it prints";
+        "if its service runs on another host, move its data with 'weft compose --move SERVICE' and remove the container; otherwise run 'weft compose' in the project's directory, and then the commands that it prints";
+    /// Containers on two hosts use separate copies of one volume or directory of a Compose project.
+    ComposeSecondCopy, "compose-second-copy", Warning,
+        "remove the container and the storage that are out of DNS; if those have the right data, run 'weft compose --claim SERVICE' on their host; for replicas, name the storage in the label weft.compose.separate";
+    /// A container of a Compose project that spans hosts keeps exiting.
+    ComposeCrashing, "compose-crashing", Warning,
+        "read its output with 'docker logs' on that host";
     /// A container depends on something that the Docker proxy no longer does for Compose.
     ComposeOutdated, "compose-outdated", Warning,
         "to move a project, run 'weft compose' on each of its hosts, and then the commands that it prints; to replace a container that mounts a resolver file, run 'docker compose up -d --force-recreate' through the proxy";
@@ -151,9 +157,18 @@ catalogue! {
     /// A named network has different rules on two hosts.
     NetworkRulesDiffer, "network-rules-differ", Warning,
         "create the network again with the same options on all hosts";
+    /// A port of `weft publish` leads to no container, or is not held.
+    PortUnserved, "port-unserved", Warning,
+        "start the service, correct its name with 'weft publish', or close the port with 'weft unpublish'";
+    /// A WireGuard client, or the host itself, does not reach a network that it was given.
+    AccessCutOff, "access-cut-off", Warning,
+        "fix the cause, or end that access with 'weft client remove' or 'weft hide'";
     /// The containers of named networks reach each other through Docker's gateway network.
     NetworksNotIsolated, "networks-not-isolated", Warning,
         "stop those containers and run 'docker network rm docker_gwbridge'; Docker creates it again";
+    /// Docker's gateway network publishes ports on other addresses than the Engine's defaults for bridges say.
+    DockerDefaultsIgnored, "docker-defaults-ignored", Warning,
+        "stop the containers of Weft's networks and run 'docker network rm docker_gwbridge'; Weft creates it again";
     /// Requests to the Kubernetes API server fail.
     KubernetesApi, "kubernetes-api", Warning,
         "check the API server and kube-proxy, or set WEFT_KUBE_API to the server's own address";

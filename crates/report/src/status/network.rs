@@ -64,7 +64,7 @@ pub fn network(status: &Status, hosts: &[Host]) -> String {
     if !status.networks.is_empty() {
         let _ = write!(text, "\n{}", named_networks(&status.networks));
     }
-    text
+    text + &crate::access::summary(&status.access, ROWS_MAX)
 }
 
 /// Returns a table of the networks that span hosts by their names.

@@ -78,9 +78,10 @@ pub(crate) const DAEMON: Codes = Codes {
 pub(crate) fn codes(verb: Option<&str>) -> Codes {
     match verb {
         Some(
-            "acknowledge" | "claim" | "completion" | "compose" | "doctor" | "expel" | "explain"
-            | "flows" | "init" | "invite" | "join" | "kube" | "log" | "man" | "ping" | "policy"
-            | "reload" | "restart" | "rotate-keys" | "takeover" | "upgrade" | "verify-encryption",
+            "acknowledge" | "claim" | "client" | "completion" | "compose" | "doctor" | "expel"
+            | "explain" | "flows" | "init" | "invite" | "join" | "kube" | "log" | "man" | "ping"
+            | "policy" | "publish" | "unpublish" | "reload" | "restart" | "rotate-keys"
+            | "takeover" | "upgrade" | "verify-encryption",
         ) => WEFT,
         Some("launch" | "daemon" | "supervise") => DAEMON,
         _ => WEAVE_NET,

@@ -200,7 +200,7 @@ pub(crate) fn members_lose_names(program: CalledAs, networks: &[&str]) -> String
     let names = wire::quote::printable(&networks.join(", "));
     format!(
         "these networks have running containers: {names}\n\
-         They resolve no names, not even outside ones, and Docker operations on them may pause, while {program} is not running."
+         They cannot reach or resolve containers on other hosts, and Docker operations on them may pause, while {program} is not running."
     )
 }
 

@@ -141,7 +141,7 @@ pub(crate) const DNS_DOMAIN: Variable = Variable {
 };
 
 /// The variables that this or another crate reads in order to follow the conventions of other programs.
-const OTHER_VARIABLES: [(&str, &str); 32] = [
+const OTHER_VARIABLES: [(&str, &str); 34] = [
     (
         LAUNCHED_PASSWORD_FILE,
         "internal: set for the daemon by launch --password-file",
@@ -242,6 +242,14 @@ const OTHER_VARIABLES: [(&str, &str); 32] = [
     (
         "WEAVE_WAIT_SECS",
         "in a container started through the proxy: seconds to wait for its interface [default: 20]",
+    ),
+    (
+        "WEFT_COMPOSE",
+        "for Compose, in a placed project: the host's file [default: /run/weft/compose.yaml]",
+    ),
+    (
+        "WEFT_DRIVER",
+        "internal: set for Compose to the host's driver for named networks",
     ),
     (
         "WEFT_NO_RESTART",

@@ -5,6 +5,7 @@
 //! declaration. Weave Net's verbs and flags: docs/protocol/cli-api.md 2, 3.
 
 pub(crate) mod absent;
+pub(crate) mod access;
 pub(crate) mod compose;
 pub(crate) mod daemon;
 mod diagnosis;
@@ -82,6 +83,7 @@ Examples:
   weft claim --netns blue 10.32.1.5/12";
 const EXPOSE_EXAMPLES: &str = "\
 Examples:
+  weft expose shop                 the named network shop, for this host's programs alone
   weft expose                      any free address
   weft expose net:10.32.1.0/24";
 const STATUS_EXAMPLES: &str = "\
@@ -253,6 +255,14 @@ pub(crate) enum Verb {
     /// Remove addresses that expose gave this host.
     #[command(after_help = ADDRESSES)]
     Hide(HideArgs),
+    /// Lead a port of this host to a service on any host, which sees its clients' addresses.
+    #[command(after_help = access::PUBLISH)]
+    Publish(access::PublishArgs),
+    /// Close a port that publish has opened.
+    Unpublish(access::UnpublishArgs),
+    /// Let a laptop or a phone reach named networks through this host, by WireGuard.
+    #[command(after_help = access::CLIENT)]
+    Client(access::ClientArgs),
     /// Make another bridge, with everything on it, part of the network.
     AttachBridge(AttachBridgeArgs),
     /// Print bridged_fastdp if the bridge has the fast datapath, and otherwise bridge.
@@ -277,7 +287,7 @@ pub(crate) enum Verb {
     DnsRemove(NamesArgs),
     /// Look up a name in Weft's DNS and print its addresses.
     DnsLookup(LookupArgs),
-    /// Say which services of a Compose project this host runs.
+    /// Place the services of a Compose project on hosts, show them, or move one.
     #[command(after_help = compose::EXAMPLES)]
     Compose(compose::ComposeArgs),
     /// Print the `docker run` flags that make a container use Weft's DNS.
@@ -571,7 +581,7 @@ pub(crate) struct ClaimArgs {
 /// Words of `expose`.
 #[derive(Args)]
 pub(crate) struct ExposeArgs {
-    /// Addresses to give this host [default: net:default].
+    /// Addresses to give this host, or the name of a network [default: net:default].
     #[arg(value_name = "ADDRESS")]
     pub(crate) addresses: Vec<String>,
     #[command(flatten)]
@@ -587,7 +597,7 @@ pub(crate) struct ExposeArgs {
 /// Words of `hide`.
 #[derive(Args)]
 pub(crate) struct HideArgs {
-    /// Addresses to remove from this host [default: net:default].
+    /// Addresses to remove from this host, or the name of a network [default: net:default].
     #[arg(value_name = "ADDRESS")]
     pub(crate) addresses: Vec<String>,
 }
@@ -659,6 +669,8 @@ pub(crate) enum Section {
     Peers,
     /// The rules and published ports of the containers on this host, or the NetworkPolicies of its pods.
     Policy,
+    /// The ports of publish with their containers, and the networks that are exposed by name.
+    Ports,
     /// Peers that this host was told to connect to.
     Targets,
 }

@@ -15,7 +15,7 @@ const GROUPS: [(&str, &str); 12] = [
     ("Run the daemon", "init launch stop restart reload upgrade reset daemon takeover"),
     ("Manage peers", "invite join connect forget rmpeer expel"),
     ("Attach containers", "attach detach ps claim prime ipv6-prefix"),
-    ("Reach containers", "expose hide attach-bridge"),
+    ("Reach containers", "publish unpublish expose hide client attach-bridge"),
     ("Manage DNS names", "dns-add dns-remove dns-lookup"),
     ("Find problems", "status doctor explain ping acknowledge log report bridge-type"),
     ("Check connections", "flows policy"),

@@ -8,6 +8,7 @@ use api::v1::{
 };
 use wire::{Cidr, Ipv6Prefix};
 
+use super::access;
 use crate::base::argv0::CalledAs;
 use crate::base::error::UsageError;
 use crate::base::error::{Failure, Outcome};
@@ -83,6 +84,9 @@ pub(crate) fn claim(client: &Client, args: ClaimArgs) -> Outcome {
 }
 
 pub(crate) fn expose(client: &Client, args: ExposeArgs) -> Outcome {
+    if let Some(network) = access::network_in(&args.addresses) {
+        return access::expose(client, network, &args);
+    }
     warn_of_reserved(&args.addresses);
     let request = ExposeRequest {
         hostname: client.qualified(args.hostname)?,
@@ -101,6 +105,9 @@ pub(crate) fn expose(client: &Client, args: ExposeArgs) -> Outcome {
 }
 
 pub(crate) fn hide(client: &Client, args: HideArgs) -> Outcome {
+    if let Some(network) = access::network_in(&args.addresses) {
+        return access::hide(client, network);
+    }
     let request = HideRequest {
         addresses: args.addresses,
     };

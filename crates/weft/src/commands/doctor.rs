@@ -10,6 +10,7 @@ mod next_start;
 mod paths;
 mod peer;
 mod podman;
+mod published;
 mod runtimes;
 mod setup;
 mod weave_net;
@@ -113,6 +114,7 @@ fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
     let mut all = Vec::new();
     std::thread::scope(|scope| {
         let threads = checks.map(|check| scope.spawn(check));
+        let published = scope.spawn(|| published::servers(setup));
         let peer_checks = args.peer.as_ref().map(|host| {
             let loss = scope.spawn(|| peer::loss(client, setup, host));
             let mut checks = peer::ports(client, setup, host);
@@ -124,6 +126,7 @@ fn run_checks(client: &Client, setup: &Setup, args: &DoctorArgs) -> Vec<Check> {
                 .join()
                 .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
         }));
+        all.extend(published.join().ok().flatten());
         all.extend(peer_checks.into_iter().flatten());
     });
     all

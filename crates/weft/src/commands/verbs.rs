@@ -189,6 +189,7 @@ pub(crate) fn status(client: &Client, args: &StatusArgs) -> Outcome {
         Some(Section::Ipam) => "/status/ipam",
         Some(Section::Dns) => "/status/dns",
         Some(Section::Policy) => return super::policy::status(client, args.wide),
+        Some(Section::Ports) => return super::access::status(client),
     };
     if client.json {
         return status_json(client, args.section);
@@ -255,7 +256,7 @@ fn table(client: &Client, section: Section, is_wide: bool) -> Result<Option<Stri
                 .as_ref()
                 .map(|ipam| tables::ipam(&status, ipam, &report, is_wide))
         }
-        Section::Targets | Section::Peers | Section::Policy => None,
+        Section::Targets | Section::Peers | Section::Policy | Section::Ports => None,
     })
 }
 
@@ -301,7 +302,7 @@ fn status_json(client: &Client, section: Option<Section>) -> Outcome {
         Some(Section::Peers) => return print_json(&status.peers),
         Some(Section::Ipam) => status.ipam.as_ref().map(print_json),
         Some(Section::Dns) => status.dns.as_ref().map(print_json),
-        Some(Section::Policy) => None,
+        Some(Section::Policy | Section::Ports) => None,
     };
     found.unwrap_or_else(|| Err(client.not_found()))
 }

@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::{Context, anyhow};
 use daemon::base::config::{Config, DEFAULT_DOCKER_ADDRESS};
 use docker::options::ProxyOptions;
-use docker_runtime::local_engine_tls;
+use docker_proxy::local_engine_tls;
 use linux::netlink::Netlink;
 
 use crate::base::argv0::CalledAs;

@@ -3,7 +3,7 @@
 //! Everything is checked before the first file is written. If the daemon then fails to start, the host returns to its former settings.
 
 pub(super) mod flags;
-pub(super) mod next_host;
+pub(crate) mod next_host;
 pub(super) mod own_ring;
 pub(super) mod passphrase;
 

@@ -72,7 +72,9 @@ fn warn_of_members(client: &Client) {
     }
 
     let attached: Vec<Attachment> = client.get_json("/v1/ps").unwrap_or_default();
-    let containers = attached.iter().filter(|user| user.id != "weave:expose");
+    let containers = attached
+        .iter()
+        .filter(|user| user.id != "weave:expose" && !host::EndpointId::parse(&user.id).is_client());
     let addresses = containers.flat_map(|user| &user.addresses);
     let subnets = Vec::from_iter(
         addresses.filter_map(|text| Some(text.parse::<Cidr>().ok()?.network().to_string())),

@@ -149,12 +149,13 @@ pub(super) fn can_isolate(subnet: Option<Cidr>) -> bool {
         return false;
     };
 
-    let encloses = |outer: Cidr, inner: Cidr| {
-        outer.prefix_len() <= inner.prefix_len() && outer.contains(inner.address())
-    };
-    match (subnet, ipam.range.parse(), ipam.default_subnet.parse()) {
+    match (
+        subnet.and_then(Cidr::ipv4),
+        ipam.range.parse(),
+        ipam.default_subnet.parse(),
+    ) {
         (Some(subnet), Ok(range), Ok(default)) => {
-            encloses(range, subnet) && !encloses(subnet, default)
+            ipam::network::check_subnet(subnet, range, default).is_ok()
         }
         _ => true,
     }

@@ -201,7 +201,7 @@ fn install_wait_programs(plan: &Plan) -> anyhow::Result<()> {
             std::fs::hard_link(&program, &backup)
                 .with_context(|| format!("backing up {}", program.display()))?;
         }
-        docker_runtime::install_program(directory, name, plan.multicast_route)?;
+        docker_proxy::install_program(directory, name, plan.multicast_route)?;
     }
     Ok(())
 }

@@ -109,7 +109,7 @@ fn a_typo_gets_a_suggestion() {
         (&["status", "peer"], "hint: did you mean peers?\n"),
         (
             &["status", "xyz"],
-            "hint: use one of connections, dns, ipam, peers, policy, targets\n",
+            "hint: use one of connections, dns, ipam, peers, policy, ports, targets\n",
         ),
     ] {
         let (_, _, err) = weft(words);

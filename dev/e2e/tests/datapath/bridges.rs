@@ -121,11 +121,11 @@ fn running_containers_follow_a_new_mtu_and_are_named_if_a_new_bridge_or_range_cu
 
     let range = "--ipalloc-range=10.32.0.0/11";
     a.launch(&[range]);
-    let said = wait_trouble(&a, "containers-cut-off");
-    assert!(
-        said.contains(web.namespace.name()) && said.contains(gateway),
-        "{said}"
-    );
+    // The host's own address is found first, before the daemon has looked into the containers.
+    wait_until("both are named", || {
+        let said = wait_trouble(&a, "containers-cut-off");
+        said.contains(web.namespace.name()) && said.contains(gateway)
+    });
     web.detach(&["10.32.0.1/12"]);
     a.weft(&["hide", &format!("{gateway}/12")]).ok();
     wait_over(&a, "containers-cut-off");

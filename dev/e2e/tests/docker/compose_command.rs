@@ -120,7 +120,7 @@ fn check_refusals_beside_old_containers(site: &Site) {
     in_shop(site, 1, "docker-compose down --volumes").ok();
 }
 
-/// Follows the guide, after a start without the data has been refused.
+/// Copies the data by hand, from a container that has never been on Weft.
 fn move_database(site: &Site) {
     place(site, 1, "db");
     assert_says(
@@ -136,12 +136,11 @@ fn move_database(site: &Site) {
         &format!("{tar} -c /bin/rows </dev/null >{archive}"),
     )
     .ok();
-    in_shop(
-        site,
-        1,
-        &format!("{tar} -x <{archive}; docker-compose up -d"),
-    )
-    .ok();
+    let cut_short = "docker run --rm --volumes-from shop-db-1 busybox sh -c ': >/bin/rows'";
+    let with_half = in_shop(site, 1, &format!("{cut_short}; docker-compose up -d"));
+    assert_says(&with_half, "--claim db");
+    let with_all = format!("{tar} -x <{archive}; docker-compose up -d");
+    in_shop(site, 1, &with_all).ok();
 }
 
 /// The proxy leaves the decision to the driver.
@@ -149,7 +148,7 @@ fn check_unlisted_service(site: &Site) {
     let through_proxy = format!("DOCKER_HOST={} docker-compose", site.engines[1].proxy_url());
     assert_says(
         &in_shop(site, 1, &format!("{through_proxy} up -d worker")),
-        "run 'weft compose db worker'",
+        "this host does not run the service worker",
     );
     let settings = "docker inspect -f '{{.Path}} {{len .HostConfig.DNS}} {{len .HostConfig.DNSSearch}}' shop-worker-1";
     assert_eq!(in_shop(site, 1, settings).ok(), "sleep 0 0\n");

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 
 use lab::guide::{blocks, section};
-use lab::host::{Answer, Host};
-use lab::namespace::{next_id, run};
+use lab::host::Answer;
+use lab::namespace::run;
 use lab::polling::{during, wait_for, wait_until};
 use lab::program::Running;
 use parking_lot::Mutex;
@@ -55,7 +55,7 @@ fn the_guide_works_on_three_hosts() {
         return;
     };
     import_redis(&site.engines, site.lab.directory());
-    site.write_project("shop", blocks(GUIDE, "yaml")[0]);
+    site.clone_project("shop", blocks(GUIDE, "yaml")[0]);
 
     let in_place_of_image = run_from_mounts(&traefik.join("bin/traefik"));
     let follow_part = |part: &str| {
@@ -67,6 +67,7 @@ fn the_guide_works_on_three_hosts() {
     let follow = |heading| follow_part(section(GUIDE, heading));
     for heading in [
         "Start",
+        "See the whole project",
         "What Weft refuses",
         "Put Traefik in front",
         "Scale",
@@ -181,74 +182,4 @@ fn the_recipes_work() {
     ] {
         site.follow(section(RECIPES, heading), |_| String::new());
     }
-
-    let laptop = site.lab.host("laptop");
-    site.lab.network("192.168.78", &[&site.hosts[0], &laptop]);
-    let key = laptop.shell("wg genkey").ok();
-    let public_key = laptop
-        .shell(&format!("echo {} | wg pubkey", key.trim()))
-        .ok();
-
-    // The kernel may lack WireGuard, and the interfaces of all hosts have their sockets in one directory.
-    let [server, client] = [(); 2].map(|()| format!("wg{}", next_id()));
-    let recipe = section(RECIPES, "A laptop as a WireGuard client")
-        .replace(
-            "ip link add wg0 type wireguard",
-            "setsid weft wg wg0 </dev/null >/dev/null 2>&1",
-        )
-        .replace("wg0", &server)
-        .replace("LAPTOP_KEY", public_key.trim());
-    // Docker has turned forwarding on, but the recipe must also work on a host without Docker.
-    site.hosts[0].shell("sysctl -w net.ipv4.ip_forward=0").ok();
-    site.follow(&recipe, |_| String::new());
-
-    let host_key = site.hosts[0]
-        .shell(&format!("wg show {server} public-key"))
-        .ok();
-    let file = blocks(RECIPES, "ini")[0]
-        .replace("PRIVATE_KEY", key.trim())
-        .replace("HOST_KEY", host_key.trim())
-        .replace("192.0.2.1", &site.hosts[0].address(1));
-    let resolver = connect_like_an_app(&laptop, &client, &file);
-
-    site.engines[1].idle_through("web", &[]);
-    let address = wait_for("the name", || {
-        let answer = laptop.shell(&format!("busybox nslookup -type=a web.weave.local {resolver} | sed -n '/^Name/,$s/^Address: //p'"));
-        Some(answer.out.trim().to_owned())
-            .filter(|address| !address.is_empty())
-            .ok_or(answer.err)
-    });
-    wait_until("a packet of the full size to pass", || {
-        laptop
-            .shell(&format!("ping -c 1 -W 1 -M do -s 1348 {address}"))
-            .code
-            == 0
-    });
-
-    let removal = section(RECIPES, "Remove the laptop's access").replace("wg0", &server);
-    site.follow(&removal, |_| String::new());
-}
-
-/// Brings an interface up from a file of `wg-quick`, and returns the DNS server in that.
-fn connect_like_an_app(laptop: &Host, interface: &str, file: &str) -> String {
-    let value = |key: &str| {
-        let line = file
-            .lines()
-            .find_map(|line| line.strip_prefix(&format!("{key} = ")));
-        line.and_then(|values| values.split(',').next())
-            .expect("the file has that key")
-            .to_owned()
-    };
-    let path = laptop.path("wg.conf");
-    std::fs::write(&path, file).expect("the directory is writable");
-
-    let (address, mtu, subnet) = (value("Address"), value("MTU"), value("AllowedIPs"));
-    let script = format!(
-        "weft wg {interface} </dev/null >/dev/null 2>&1
-        grep -vE '^(Address|DNS|MTU)' {} | wg setconf {interface} /dev/stdin
-        ip address add {address} dev {interface}; ip link set {interface} mtu {mtu} up; ip route add {subnet} dev {interface}",
-        path.display()
-    );
-    laptop.shell(&script).ok();
-    value("DNS")
 }

@@ -17,6 +17,8 @@ pub(super) struct Site {
     pub(super) hosts: Vec<Rc<Host>>,
     /// The name of each host's Docker driver. All engines of a machine look for plugins in one directory.
     drivers: Vec<String>,
+    /// Further flags of each daemon.
+    flags: &'static [&'static str],
     pub(super) lab: Lab,
 }
 
@@ -57,6 +59,25 @@ impl Site {
         number: u8,
         sets_dns: bool,
     ) -> Option<Self> {
+        Self::start(program, count, number, sets_dns, &[])
+    }
+
+    /// Like [`new`](Self::new), with further flags for the daemons.
+    pub(super) fn with_flags(
+        count: u8,
+        number: u8,
+        flags: &'static [&'static str],
+    ) -> Option<Self> {
+        Self::start(&built_weft(), count, number, false, flags)
+    }
+
+    fn start(
+        program: &Path,
+        count: u8,
+        number: u8,
+        sets_dns: bool,
+        flags: &'static [&'static str],
+    ) -> Option<Self> {
         let lab = Lab::plain()?;
         remove_sockets_of_ended_tests();
         let hosts = Vec::from_iter((1..=count).map(|index| lab.host(&format!("host{index}"))));
@@ -85,6 +106,7 @@ impl Site {
             engines,
             hosts,
             drivers,
+            flags,
             lab,
         };
         (0..site.hosts.len()).for_each(|host| site.launch(host));
@@ -99,11 +121,9 @@ impl Site {
 
     /// Starts Weft on a host.
     pub(super) fn launch(&self, host: usize) {
-        self.hosts[host].launch(&[
-            "--plugin-mesh-socket",
-            &format!("/run/docker/plugins/{}.sock", self.drivers[host]),
-            &self.hosts[0].address(0),
-        ]);
+        let socket = format!("/run/docker/plugins/{}.sock", self.drivers[host]);
+        let own = ["--plugin-mesh-socket", &socket, &self.hosts[0].address(0)];
+        self.hosts[host].launch(&[self.flags, &own].concat());
     }
 
     /// Makes a host fall silent, as if it had lost its power.
@@ -123,6 +143,27 @@ impl Site {
             std::fs::create_dir_all(host.path(project)).expect("the directory is writable");
             std::fs::write(host.path(project).join("compose.yaml"), file)
                 .expect("the directory is writable");
+        }
+    }
+
+    /// Commits a project's file to a new repository, and gives each host a clone of that.
+    pub(super) fn clone_project(&self, project: &str, file: &str) {
+        lab::require::program("git");
+        self.write_project(project, file);
+        let origin = self.lab.directory().join("origin.git");
+        let origin = origin.display();
+        let clone = format!("git clone -q -c user.name=lab -c user.email=lab@example.com {origin}");
+
+        for (index, host) in self.hosts.iter().enumerate() {
+            let directory = host.path(project);
+            let script = match index {
+                0 => format!(
+                    "git init -q --bare {origin}; mv compose.yaml ..; {clone} .; mv ../compose.yaml .; git add .; git commit -qm first; git push -q"
+                ),
+                _ => format!("rm compose.yaml; {clone} ."),
+            };
+            host.shell(&format!("cd {}; {script}", directory.display()))
+                .ok();
         }
     }
 

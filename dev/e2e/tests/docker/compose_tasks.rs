@@ -9,6 +9,18 @@ const GETTING_STARTED: &str = include_str!("../../../../docs/getting-started.md"
 const SPREAD: &str = include_str!("../../../../docs/spread-an-application.md");
 const CLUSTER: &str = include_str!("../../../../docs/database-cluster.md");
 
+/// Follows a guide, and copies the project from the first host to the others where it says so.
+fn follow_with_copy(site: &Site, guide: &str, project: &str) {
+    let (before, after) = guide.split_once("Clone or copy").expect("it says so");
+    site.follow(before, |host| shell_in(host, project));
+    let source = site.hosts[0].path(project);
+    for host in &site.hosts[1..] {
+        let copy = format!("cp -a {} {}", source.display(), host.directory().display());
+        host.shell(&copy).ok();
+    }
+    site.follow(after, |host| shell_in(host, project));
+}
+
 #[test]
 #[ignore = "needs root, Docker, Compose and Redis"]
 fn an_application_is_spread_and_a_cluster_fails_over_by_the_guides() {
@@ -18,12 +30,12 @@ fn an_application_is_spread_and_a_cluster_fails_over_by_the_guides() {
     import_redis(&site.engines, site.lab.directory());
 
     site.write_project("shop", blocks(GETTING_STARTED, "yaml")[0]);
-    site.follow(SPREAD, |host| shell_in(host, "shop"));
+    follow_with_copy(&site, SPREAD, "shop");
     let driver = ["network", "inspect", "-f", "{{.Driver}}", "shop_default"];
     assert_eq!(site.engines[0].docker(&driver), "bridge");
 
     site.write_project("store", blocks(CLUSTER, "yaml")[0]);
-    site.follow(CLUSTER, |host| shell_in(host, "store"));
+    follow_with_copy(&site, CLUSTER, "store");
 
     // The guide shows the removal on the first host only.
     let removal = section(CLUSTER, "Remove the cluster").replace("host1#", "host3#");

@@ -185,7 +185,7 @@ fn getting_started_works_on_two_fresh_hosts() {
         engine.docker(&["network", "rm", "docker_gwbridge"]);
         assert_eq!(engine.docker(&["ps", "-aq"]), "");
         assert_ne!(host.shell("ip link show weave").code, 0);
-        assert!(!host.path("shop/compose.override.yaml").exists());
+        assert!(!host.path("shop/.weft").exists());
     }
 }
 

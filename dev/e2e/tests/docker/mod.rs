@@ -1,18 +1,22 @@
 //! The proxy and the network drivers, with a real Docker Engine on each host.
 
+pub(crate) mod access;
 pub(crate) mod addresses;
 pub(crate) mod attach;
+pub(crate) mod bridge;
 pub(crate) mod clients;
 pub(crate) mod compose_command;
 pub(crate) mod compose_guide;
 pub(crate) mod compose_outdated;
-pub(crate) mod compose_projects;
+pub(crate) mod compose_placed;
+mod compose_projects;
 pub(crate) mod compose_released;
 pub(crate) mod compose_site;
 pub(crate) mod compose_tasks;
+pub(crate) mod devices;
 pub(crate) mod directory;
 pub(crate) mod engine;
-pub(crate) mod guides;
+mod guides;
 pub(crate) mod newer_features;
 pub(crate) mod parity;
 pub(crate) mod plugin;

@@ -3,10 +3,12 @@
 //!
 //! Engines of one machine look for plugins in one directory, so each host's driver has a name of its own.
 
+mod bridge_defaults;
 mod lasting_addresses;
 mod named_networks;
 mod network_names;
 mod networks_apart;
+mod routes;
 
 use std::rc::Rc;
 

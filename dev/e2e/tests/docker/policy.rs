@@ -5,7 +5,9 @@ mod published;
 mod released;
 mod sandboxes;
 
+use std::fs::{self, Permissions};
 use std::net::{TcpListener, TcpStream};
+use std::os::unix::fs::PermissionsExt as _;
 use std::rc::Rc;
 
 use lab::Lab;
@@ -20,6 +22,8 @@ use crate::policy::containers::site::{LAN, Outside, PUBLIC, Server, size};
 /// A server that answers HTTP, and logs the addresses of its clients.
 const HTTPD: &str =
     "sh -c 'mkdir -p /www; echo hello >/www/index.html; exec busybox httpd -f -v -p 80 -h /www'";
+/// A runtime that takes as long to create a container as runc does on an overloaded host.
+const SLOW_RUNC: &str = "#!/bin/sh\ncase \"$*\" in *' create '*) sleep 11; esac; exec runc \"$@\"";
 
 struct Place {
     engine: Engine,
@@ -35,7 +39,12 @@ impl Place {
         let lab = Lab::plain()?;
         let host = lab.host("a");
         let outside = Outside::new(&lab, &[&host]);
-        let engine = Engine::start(&host, number);
+        let runtime = host.path("slow-runc");
+        fs::write(&runtime, SLOW_RUNC).expect("the host's directory exists");
+        fs::set_permissions(&runtime, Permissions::from_mode(0o755)).expect("it exists");
+        let bridge = format!("--bip=172.21.{number}.1/24");
+        let runtime = format!("--add-runtime=slow={}", runtime.display());
+        let engine = Engine::start_with(&host, &[&bridge, &runtime]);
         Some(Self::of(lab, host, outside, engine))
     }
 
@@ -129,6 +138,7 @@ fn the_first_instruction_and_every_restart_meet_the_rules() {
         }
         assert!(accepted(&allowed) > 0);
     }
+    assert_slow_start_keeps_its_interface(&place);
     for is_proxied in [false, true] {
         let rest = format!(
             "-d --init --name stays{is_proxied} --restart always -e 'STAY=sleep 1000' {script}"
@@ -169,6 +179,14 @@ fn the_first_instruction_and_every_restart_meet_the_rules() {
         "{}",
         place.host.status("")
     );
+}
+
+/// An interface has its container's name before the Engine moves it, like one that the container has left.
+fn assert_slow_start_keeps_its_interface(place: &Place) {
+    let start = format!("docker run --rm --runtime slow --network weave {IMAGE} echo");
+    // Each new network has the daemon reconcile.
+    let busy = "for _ in 1 2 3 4 5; do sleep 2; docker network rm $(docker network create --config-only busy); done";
+    place.host.shell(&format!("{busy} & {start}")).ok();
 }
 
 /// Checks who reaches the published ports of the container `web`.

@@ -1,18 +1,21 @@
 //! What a reader knows without being told: which commands to repeat, which are meant to fail, and which numbers vary.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use lab::docker::{Engine, IMAGE};
 use lab::guide::{check, check_failure, on_terminal};
 use lab::host::{Answer, Host};
-use lab::image::add_libraries;
 use lab::polling::wait_for;
-use lab::program::{command, libraries, output};
+use lab::program::libraries;
+use lab::{Outcome, image};
 
 use super::compose_site::remove_sockets_of_ended_tests;
 
 /// Commands that may be repeated until gossip has arrived, or a server has started. A failed attempt changes nothing.
-const REPEATED: [&str; 12] = [
+const REPEATED: [&str; 15] = [
+    "weft client add",
+    "weft explain",
+    "weft publish",
     "weft flows",
     "weft status",
     "weft policy explain",
@@ -72,7 +75,9 @@ pub(super) fn run(host: &Host, prelude: &str, line: &str, expected: &str) -> Ans
 
 /// Replaces what depends on the machine or the moment, and is of no kind that `lab::guide` knows, by its wildcard.
 fn generalize(command: &str, expected: &str) -> String {
-    let has_tables = command.starts_with("weft status") || command.starts_with("weft flows");
+    let has_tables = ["weft status", "weft flows", "weft client list"]
+        .iter()
+        .any(|start| command.starts_with(start));
     let generalize_line = |line: &str| {
         if command.contains("address show") {
             // It begins with the index of the interface.
@@ -108,25 +113,22 @@ pub(super) fn translate(host: &Host, text: &str) -> String {
 
 /// Makes the image `redis` of this machine's programs. Like the public one, it keeps its data in `/data`, and accepts any client.
 pub(super) fn import_redis(engines: &[Engine], directory: &Path) {
-    let root = directory.join("redis-image");
-    std::fs::create_dir_all(root.join("bin")).expect("the directory is writable");
-    for name in ["redis-server", "redis-cli"] {
-        let program = lab::require::program(name);
-        std::fs::copy(&program, root.join("bin").join(name)).expect("it is copied");
-        add_libraries(&program, &root).expect("they are copied");
-    }
+    let programs = ["redis-server", "redis-cli"];
+    let archive = image::with_programs(&directory.join("redis-image"), &programs);
+    let start = r#"CMD ["redis-server", "--protected-mode", "no"]"#;
+    import(engines, "redis", archive, ["WORKDIR /data", start]);
+}
 
-    let archive = root.with_extension("tar").display().to_string();
-    output(
-        command("tar")
-            .args(["-cf", &archive, "."])
-            .current_dir(&root),
-    )
-    .expect("it is packed");
+/// Makes the image `nginx` of this machine's program.
+pub(super) fn import_nginx(engines: &[Engine], directory: &Path) {
+    let archive = image::nginx(&directory.join("nginx-image"));
+    import(engines, "nginx", archive, image::NGINX_SETTINGS);
+}
 
-    let start = r#"--change=CMD ["redis-server", "--protected-mode", "no"]"#;
+fn import(engines: &[Engine], name: &str, archive: Outcome<PathBuf>, [one, two]: [&str; 2]) {
+    let archive = archive.expect("it is packed").display().to_string();
     for engine in engines {
-        engine.docker(&["import", "--change=WORKDIR /data", start, &archive, "redis"]);
+        engine.docker(&["import", "-c", one, "-c", two, &archive, name]);
     }
 }
 

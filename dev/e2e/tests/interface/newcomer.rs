@@ -403,6 +403,11 @@ rmpeer b | 0 | /taken/0/target | "b"
 rmpeer nobody | 1 | /taken | []
 dns-remove @ | 0 | /count | 1
 detach 10.32.0.5/12 @ | 0 | /addresses | ["10.32.0.5/12"]
+publish 8080 web.shop:80 | 0 | /containers | []
+status ports | 0 | /ports/0/port | "8080/tcp"
+unpublish 8080 | 0 | /ports | []
+client list | 0 | /clients | []
+client remove anna | 1 | /error
 hide 10.32.0.7/12 | 0 | /addresses | ["10.32.0.7/12"]
 report -f {{.Router.Port}} | 0 | /text | "6783"
 attach-bridge | 1 | /error

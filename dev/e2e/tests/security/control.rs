@@ -22,8 +22,8 @@ const NOBODY: u32 = 65534;
 /// What a peer is called that nobody is to connect to.
 const PLANTED: &str = "192.0.2.66";
 
-/// Descriptors of a daemon that has few, and strangers who use them up.
-const FEW: usize = 100;
+/// Descriptors of a daemon that has few, and strangers who use them up. An idle daemon has about 100.
+const FEW: usize = 128;
 const STRANGERS: usize = 80;
 /// Within which an operator is answered all the same.
 const PROMPT: Duration = Duration::from_secs(2);

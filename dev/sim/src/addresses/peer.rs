@@ -446,7 +446,7 @@ pub fn is_short(request: &Request) -> bool {
     match request {
         Request::Prime(wait)
         | Request::Allocate(Allocate { wait, .. })
-        | Request::Claim(Claim { wait, .. }) => *wait == WaitPolicy::Short,
+        | Request::Claim(Claim { wait, .. }) => *wait != WaitPolicy::Forever,
         Request::Keep(_)
         | Request::Lookup(_)
         | Request::List

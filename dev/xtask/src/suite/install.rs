@@ -102,6 +102,11 @@ fn packaged(need: Need) -> Vec<Program> {
         Need::Chromium => vec![program("chromedriver", "chromium-driver")],
         Need::Prometheus => vec![program("prometheus", "prometheus")],
         Need::Redis => vec![program("redis-server", "redis-server")],
+        Need::Nginx => vec![program("nginx", "nginx-light")],
+        Need::WireguardGo => vec![
+            program("wireguard-go", "wireguard-go"),
+            program("zbarimg", "zbar-tools"),
+        ],
         Need::Sshd => vec![
             program("ssh", "openssh-client"),
             program("sshd", "openssh-server"),

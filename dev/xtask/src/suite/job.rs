@@ -7,7 +7,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use lab::bundle::{COMPOSE, NEWER_ENGINE};
+use lab::bundle::{COMPOSE, NEWER_ENGINE, newer_engine_path};
 use lab::cargo::{WEFT_BINARY, workspace_root};
 use lab::dockerd::CONTAINERD_STORE;
 use lab::polling::{Stopwatch, since_1970};
@@ -41,6 +41,8 @@ pub(super) enum Class {
     Computation,
     /// It mostly waits for daemons.
     Lab,
+    /// It needs a core of its own to end within its time limit.
+    Emulated,
     /// It floods or measures time.
     Alone,
 }
@@ -299,13 +301,15 @@ fn class_of(run: &Run<'_>) -> Class {
         Class::Alone
     } else if needs(Need::Kubernetes) {
         Class::Cluster
+    } else if needs(Need::EmulatedMachine) {
+        Class::Emulated
     } else if needs(Need::BootedMachine) {
         Class::BootedMachine
     } else if run.has_runtime() {
         Class::Runtime
     } else if needs(Need::WeaveNet) {
         Class::WeaveNet
-    } else if needs(Need::Time) || needs(Need::EmulatedMachine) {
+    } else if needs(Need::Time) {
         Class::Computation
     } else {
         Class::Lab
@@ -317,16 +321,7 @@ fn log_directory() -> PathBuf {
 }
 
 fn path_with_newer_engine() -> Option<String> {
-    let root = NEWER_ENGINE.find()?;
-    let parts = ["usr/sbin", "usr/bin", "usr/libexec/docker/cli-plugins"];
-    let parts = parts.map(|part| root.join(part).display().to_string());
-    let clients = COMPOSE.find()?.join("bin");
-    Some(format!(
-        "{}:{}:{}",
-        clients.display(),
-        parts.join(":"),
-        search_path()
-    ))
+    Some(format!("{}:{}", newer_engine_path()?, search_path()))
 }
 
 /// A job whose process was started.

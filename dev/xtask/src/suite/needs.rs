@@ -33,6 +33,9 @@ pub(super) enum Need {
     Prometheus,
     Traefik,
     Redis,
+    Nginx,
+    /// With a reader of QR codes.
+    WireguardGo,
     Sshd,
     Musl,
     Networkd,
@@ -51,7 +54,7 @@ pub(super) enum Need {
     PolicyTables,
 }
 
-const NAMES: [(&str, Need); 35] = [
+const NAMES: [(&str, Need); 37] = [
     ("root", Need::Root),
     ("an idle machine", Need::IdleMachine),
     ("a booted machine", Need::BootedMachine),
@@ -70,6 +73,8 @@ const NAMES: [(&str, Need); 35] = [
     ("Prometheus", Need::Prometheus),
     ("Traefik", Need::Traefik),
     ("Redis", Need::Redis),
+    ("nginx", Need::Nginx),
+    ("wireguard-go", Need::WireguardGo),
     ("sshd", Need::Sshd),
     ("musl", Need::Musl),
     ("networkd", Need::Networkd),

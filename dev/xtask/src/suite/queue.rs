@@ -9,15 +9,20 @@ use lab::polling::Stopwatch;
 use super::job::{Class, Job, RunningJob};
 use super::report::Report;
 
-/// How many jobs run at once. Most wait for daemons; more than these only slow down the daemons of two cores.
-const SLOTS: usize = 9;
+/// How many jobs run at once, besides computations. Most wait for daemons; more than these only slow down the daemons of two cores.
+const SLOTS: usize = 7;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Runs all jobs, and those that need an idle machine last.
 pub(super) fn run(jobs: Vec<Job>, report: &mut Report) {
-    let (alone, together) = jobs.into_iter().partition(|job| job.class == Class::Alone);
+    let (alone, mut together): (_, Vec<_>) =
+        jobs.into_iter().partition(|job| job.class == Class::Alone);
+    let emulated = together
+        .extract_if(.., |job| job.class == Class::Emulated)
+        .collect();
     run_stage("tests", together, report);
+    run_stage("tests in emulated machines", emulated, report);
     run_stage("tests that run alone", alone, report);
 }
 
@@ -49,12 +54,11 @@ fn next(
     running: &[Class],
     cores: usize,
 ) -> Option<usize> {
-    if running.len() >= SLOTS {
-        return None;
-    }
+    let takes_slot = |class: &&Class| **class != Class::Computation;
+    let has_slot = running.iter().filter(takes_slot).count() < SLOTS;
     waiting.position(|class| {
         let alike = running.iter().filter(|other| **other == class);
-        alike.count() < limit(class, cores)
+        alike.count() < limit(class, cores) && (has_slot || class == Class::Computation)
     })
 }
 
@@ -65,7 +69,7 @@ const fn limit(class: Class, cores: usize) -> usize {
         Class::WeaveNet => 2,
         Class::Runtime => 3,
         // More would only starve the daemons of other tests.
-        Class::Computation => cores,
+        Class::Computation | Class::Emulated => cores,
         Class::Lab => SLOTS,
     }
 }
@@ -82,7 +86,11 @@ mod tests {
         assert_eq!(first(&[]), Some(0));
         assert_eq!(first(&[Cluster, Computation]), Some(1));
         assert_eq!(first(&[Cluster, Computation, Computation]), Some(2));
-        assert_eq!(first(&[Lab; SLOTS]), None);
+        assert_eq!(first(&[Lab; SLOTS]), Some(1));
+        assert_eq!(
+            first(&[&[Lab; SLOTS][..], &[Computation; 2]].concat()),
+            None
+        );
         assert_eq!(next([Alone].into_iter(), &[Alone], 2), None);
     }
 }

@@ -10,7 +10,7 @@ use super::tiers::{Part, Run, Tier};
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Selection {
     Quick,
-    /// The extended tier, or one part of it.
+    /// One part of the extended tier, or all but the long one.
     Extended(Option<Part>),
     /// The tests with the previous release, and its guide tests: those that the words select, or else all.
     Compatibility(Vec<String>),
@@ -54,7 +54,9 @@ impl Selection {
     pub(super) fn select<'a>(&self, all: &[Run<'a>]) -> Outcome<Vec<Run<'a>>> {
         let is_selected: &dyn Fn(&Run<'_>) -> bool = match self {
             Self::Quick => &|run| run.tier() == Tier::Quick,
-            Self::Extended(None) => &|run| run.tier() != Tier::Quick,
+            Self::Extended(None) => {
+                &|run| ![Tier::Quick, Tier::Extended(Part::Long)].contains(&run.tier())
+            }
             Self::Extended(Some(part)) => &|run| run.tier() == Tier::Extended(*part),
             Self::Compatibility(words) if words.is_empty() => &checks_compatibility,
             Self::Compatibility(words) => {
@@ -153,11 +155,11 @@ mod tests {
         let mut all = Vec::from_iter(tiers::runs(&tests).iter().map(Run::to_string));
         all.sort();
         assert!(all.len() > 2900, "{}", all.len());
-        assert_eq!(selected(&[&[], &["--extended"]]).unwrap(), all);
 
         let parts = Part::NAMED.map(|(name, _)| ["--extended", "--part", name]);
+        assert_eq!(selected(&[&[], &["--extended"], &parts[3]]).unwrap(), all);
         assert_eq!(
-            selected(&[&[], &parts[0], &parts[1], &parts[2]]).unwrap(),
+            selected(&[&[], &parts[0], &parts[1], &parts[2], &parts[3]]).unwrap(),
             all
         );
     }

@@ -44,11 +44,24 @@ const QUICK_END_TO_END: &[&str] = &[
     "host::lab::the_tripwire_is_set_off_by_daemons_that_do_not_encrypt",
 ];
 
+/// The tests that take minutes, and that vary what another test in `.ci/run` does.
+const LONG: &[&str] = &[
+    "kubernetes::cluster::a_plain_cluster_passes_its_scenarios",
+    "kubernetes::cluster::ipv6::an_ipv6_only_cluster_passes_its_scenarios",
+    "kubernetes::cluster::ipv6::a_dual_stack_cluster_passes_its_scenarios",
+    "addresses::faults::daemons_killed_during_ten_thousand_allocations_lose_none_and_give_none_out_twice",
+    "docker::bridge::a_network_does_what_the_bridge_of_podman_does",
+    "booted_machine::podman::podman_containers_and_the_names_on_the_host_survive_a_boot_and_a_restart",
+    "booted_machine::weave_net::a_host_with_the_unit_of_weave_net_migrates_by_each_way_and_goes_back",
+    "booted_machine::three_hosts::three_hosts_are_set_up_rekeyed_and_replaced_by_the_guides",
+];
+
 /// Crates that the quick tier does not compile.
 const EXTENDED_CRATES: [&str; 2] = ["bench", "fuzzing"];
 
 /// The modules of `e2e` whose tests depend on the version of Docker Engine.
-const ENGINE_DEPENDENT: [&str; 9] = [
+const ENGINE_DEPENDENT: [&str; 10] = [
+    "docker::access::",
     "docker::addresses::",
     "docker::clients::",
     "docker::parity::",
@@ -93,14 +106,18 @@ pub(super) enum Part {
     Core,
     Docker,
     Kubernetes,
+    /// What does not fit into the time of `.ci/run`, and runs only if this part is named: the long computations, the [`LONG`] tests,
+    /// and the second run of a test, with the distribution's old Engine.
+    Long,
 }
 
 impl Part {
     /// Each part with its name on the command line.
-    pub(super) const NAMED: [(&str, Self); 3] = [
+    pub(super) const NAMED: [(&str, Self); 4] = [
         ("core", Self::Core),
         ("docker", Self::Docker),
         ("kubernetes", Self::Kubernetes),
+        ("long", Self::Long),
     ];
 }
 
@@ -137,6 +154,8 @@ impl Run<'_> {
 
         if is_quick {
             Tier::Quick
+        } else if self.is_long() {
+            Tier::Extended(Part::Long)
         } else if test.needs(Need::Kubernetes) || test.needs(Need::Helm) {
             Tier::Extended(Part::Kubernetes)
         } else if self.has_runtime() {
@@ -144,6 +163,13 @@ impl Run<'_> {
         } else {
             Tier::Extended(Part::Core)
         }
+    }
+
+    fn is_long(&self) -> bool {
+        let test = self.test;
+        let is_repeated = self.engine == Engine::System && engines(test).len() > 1;
+        let is_computation = test.needs(Need::Time) && !test.needs(Need::Root);
+        is_repeated || is_computation || LONG.contains(&test.name.as_str())
     }
 
     /// Whether it needs a container runtime.
@@ -181,7 +207,7 @@ mod tests {
     #[test]
     fn the_lists_name_tests_that_exist_and_the_quick_tier_needs_at_most_docker() {
         let tests = catalogue::read(&lab::cargo::workspace_root()).unwrap();
-        for name in QUICK_END_TO_END {
+        for name in QUICK_END_TO_END.iter().chain(LONG) {
             let named = tests.iter().filter(|test| test.name == *name);
             assert_eq!(named.count(), 1, "{name}");
         }

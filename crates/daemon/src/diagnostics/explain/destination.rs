@@ -249,7 +249,8 @@ impl Inquiry<'_> {
 
         // The test is for A records.
         let test_name = async {
-            if !to.is_name || self.prefix.is_some() {
+            // A client's lookups happen on its device.
+            if !to.is_name || self.prefix.is_some() || self.client_at(closest[0]).is_some() {
                 return None;
             }
             Some(

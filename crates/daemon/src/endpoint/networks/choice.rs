@@ -11,18 +11,24 @@ use futures_util::future::join_all;
 use ipam::Recall;
 use ipam::address::Subnet;
 use ipam::snapshot::IpamCounts;
-use names::networks::{Network, Surroundings};
+use linux::container::attach::AttachError;
+use linux::network::overlap::routes_overlapping;
+use names::networks::{NETWORKS_MAX, Network, Surroundings};
 use node::NodeSnapshot;
-use wire::{Cidr, Ipv4Cidr};
+use platform::task;
+use wire::{Cidr, Ipv4Cidr, PeerName};
 
 use super::known::{self, Known};
-use super::{FETCHER, NamedNetworks, NetworkError};
-use crate::endpoint::addresses::AddressError;
+use super::{FETCHER, NamedNetworks, NetworkError, WantedNetwork};
+use crate::endpoint::addresses::{AddressError, Holding};
 
 /// How long a peer may take to say whether it uses a subnet. Weave Net and release 0.5.0 never do.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(1);
 /// How many subnets are tried for a new network, if peers turn out to use them.
 const CHOICES_MAX: usize = 8;
+
+/// The longest prefix of a route that stands for many networks, as those of a VPN do. A network's subnet may lie inside it.
+const SUMMARY_PREFIX_MAX: u8 = 15;
 
 /// The state of the node at one moment.
 pub(super) struct Facts {
@@ -32,20 +38,57 @@ pub(super) struct Facts {
     held: Vec<Ipv4Addr>,
     /// The addresses that peers have reported when they were asked.
     held_elsewhere: Vec<Ipv4Addr>,
+    /// The peers that count as reachable, but have just failed to answer.
+    silent: BTreeSet<PeerName>,
 }
 
 impl NamedNetworks {
-    /// Fails if no network can have a subnet, whatever its name. `None` stands for one that Weft chooses.
-    pub async fn check_subnet(&self, subnet: Option<Ipv4Cidr>) -> Result<(), NetworkError> {
-        let facts = self.facts().await?;
-        let Some(subnet) = subnet else {
-            return Ok(());
-        };
-        let ipam = &facts.ipam;
-        let outside = || NetworkError::OutsideRange(subnet, ipam.range, ipam.default_subnet);
-        if !known::is_possible(subnet, ipam) {
-            return Err(outside());
+    /// Returns whether a runtime has joined a network just as it wants it now, or shares it with another runtime.
+    pub fn has_joined(&self, wanted: &WantedNetwork<'_>) -> bool {
+        let known = self.0.known.lock();
+        known
+            .with_runtimes(wanted.name)
+            .is_some_and(|(own, runtimes)| {
+                let given = own.is_fixed.then_some(own.subnet);
+                let is_same = own.settings == wanted.settings && given == wanted.subnet;
+                runtimes.contains(wanted.runtime) && (is_same || runtimes.len() > 1)
+            })
+    }
+
+    /// Fails if this host cannot have another network, whatever its name. A runtime has `pending` networks that are not joined yet.
+    /// Without a `subnet`, Weft chooses one.
+    pub async fn check_new(
+        &self,
+        subnet: Option<Ipv4Cidr>,
+        pending: usize,
+    ) -> Result<(), NetworkError> {
+        if let Some(subnet) = subnet {
+            self.check_subnet(subnet).await?;
         }
+        let facts = self.facts().await?;
+        let known = self.0.known.lock();
+        if known.own_count() + pending >= NETWORKS_MAX {
+            return Err(NetworkError::TooMany);
+        }
+
+        // The name may be that of a peer's network, which has its subnet already.
+        let may_be_shared = known.all().any(|other| known.own(&other.name).is_none());
+        if subnet.is_some() || may_be_shared {
+            return Ok(());
+        }
+        let free =
+            facts.with_surroundings(&known, "", &|_| true, |all| all.unused("").nth(pending));
+        free.map(drop).ok_or(NetworkError::NoSubnet(facts.range()))
+    }
+
+    /// Fails if no network can have a subnet, whatever its name.
+    pub(in crate::endpoint) async fn check_subnet(
+        &self,
+        subnet: Ipv4Cidr,
+    ) -> Result<(), NetworkError> {
+        let facts = self.facts().await?;
+        let whole = known::check_possible(subnet, &facts.ipam)?;
+        self.check_routes(&facts, subnet).await?;
 
         let known = self.known_now(&facts);
         let is_known = known.reserved().any(|other| other.subnet == subnet);
@@ -59,7 +102,6 @@ impl NamedNetworks {
             return Ok(());
         }
 
-        let whole = Subnet::new(subnet).map_err(|_| outside())?;
         let holdings = self.0.allocator.holdings().await?.unwrap_or_default();
         let of_containers = holdings.iter().filter(|holding| holding.is_container);
         let mut held = of_containers.flat_map(|holding| &holding.cidrs);
@@ -72,6 +114,48 @@ impl NamedNetworks {
 
         let was_own = known.former().any(|former| former.subnet == subnet);
         self.check_peers(&facts, whole, was_own).await
+    }
+
+    /// Fails if a subnet outside the range overlaps a route of this host, unless a container runs there already. The
+    /// network's gateway would take that route's traffic, or get none.
+    pub(super) async fn check_routes(
+        &self,
+        facts: &Facts,
+        subnet: Ipv4Cidr,
+    ) -> Result<(), NetworkError> {
+        if facts.ipam.range.contains(subnet.address().to_bits()) {
+            return Ok(());
+        }
+        let wanted = Cidr::from(subnet);
+        let holdings = self.0.allocator.holdings().await?.unwrap_or_default();
+        let of_containers = holdings.iter().filter(|holding| holding.is_container);
+        let mut held = of_containers.flat_map(|holding| &holding.cidrs);
+        if held.any(|cidr| wanted.contains(cidr.address().into())) {
+            return Ok(());
+        }
+
+        let bridge = self.0.host.bridge().to_owned();
+        let routes = task::run_blocking(move || routes_overlapping(wanted, &bridge)).await;
+        let routes = routes.map_err(|error| AddressError::Host(AttachError::from(error).into()))?;
+        let narrowest = subnet.prefix_len().min(SUMMARY_PREFIX_MAX + 1);
+        match routes
+            .into_iter()
+            .find(|route| route.destination.prefix_len() >= narrowest)
+        {
+            Some(route) => Err(NetworkError::Routed(subnet, route)),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns whether the allocator keeps an address unique: it lies in the range, or in a network.
+    pub(in crate::endpoint) async fn is_managed(
+        &self,
+        address: Ipv4Addr,
+    ) -> Result<bool, AddressError> {
+        let counts = self.0.driver.counts().await?;
+        let mut ranges = counts.ipam.iter().map(|ipam| ipam.range);
+        Ok(ranges.any(|range| range.contains(address.to_bits()))
+            || self.containing(address).is_some())
     }
 
     /// Fails if another host uses a subnet that no network has, or may use it. Only the owners of its addresses can. If the
@@ -107,7 +191,7 @@ impl NamedNetworks {
     async fn ask_owners(&self, facts: &Facts, whole: Subnet) -> Option<Ipv4Addr> {
         let shares = &facts.ipam.shares;
         let mut owners = BTreeSet::from_iter(shares.pieces_of(whole).map(|(_, peer)| peer));
-        owners.remove(&facts.node.name());
+        owners.retain(|peer| *peer != facts.node.name() && !facts.silent.contains(peer));
 
         let ends = [whole.base(), whole.range().end - 1].map(Ipv4Addr::from_bits);
         let replies = owners.intersection(shares.reachable()).map(|peer| {
@@ -119,6 +203,7 @@ impl NamedNetworks {
     }
 
     /// Chooses the subnet of a network that needs an address. A new one must not hold a container that only its own host knows of.
+    /// A host that has just died still counts as reachable, so the peers that would have to donate must answer first.
     pub(super) async fn choose_unused(
         &self,
         facts: &mut Facts,
@@ -127,6 +212,15 @@ impl NamedNetworks {
     ) -> Option<Ipv4Cidr> {
         for _ in 0..CHOICES_MAX {
             let subnet = self.choose(facts, known, name, true).await?;
+            let silent = self
+                .0
+                .silence
+                .find_silent(&self.0.driver, facts.donors(subnet))
+                .await;
+            if !silent.is_empty() {
+                facts.silent.extend(silent);
+                continue;
+            }
             if known.all().any(|network| network.subnet == subnet) {
                 return Some(subnet);
             }
@@ -145,11 +239,32 @@ impl NamedNetworks {
     ) -> Result<Option<Ipv4Addr>, AddressError> {
         let mut holdings = self.0.allocator.holdings().await?.unwrap_or_default();
         holdings.retain(|holding| holding.id.to_string() != FETCHER);
-        let cidrs = holdings.iter().flat_map(|holding| &holding.cidrs);
         // The asker may not have heard yet of a network that both hosts are creating.
-        Ok(cidrs
-            .map(Ipv4Cidr::address)
-            .find(|address| range.contains(address) && self.containing(*address).is_none()))
+        let mut addresses = self.occupying(&holdings).into_iter();
+        Ok(
+            addresses
+                .find(|address| range.contains(address) && self.containing(*address).is_none()),
+        )
+    }
+
+    /// Returns the addresses that keep a new network out of their subnet. Those of published ports and clients follow their network.
+    fn occupying(&self, holdings: &[Holding]) -> Vec<Ipv4Addr> {
+        let held = self.0.holds.held();
+        let is_held = |cidr: Ipv4Cidr| {
+            Cidr::from(cidr)
+                .network()
+                .ipv4()
+                .is_some_and(|subnet| held.contains_key(&subnet))
+        };
+        let mut addresses = Vec::new();
+        for holding in holdings.iter().filter(|holding| !holding.id.is_client()) {
+            let cidrs = holding
+                .cidrs
+                .iter()
+                .filter(|cidr| holding.is_container || !is_held(**cidr));
+            addresses.extend(cidrs.map(Ipv4Cidr::address));
+        }
+        addresses
     }
 
     /// Returns the subnet that a network should have. It keeps one in which this host remembers the address of a container.
@@ -193,13 +308,13 @@ impl NamedNetworks {
         };
 
         let holdings = self.0.allocator.holdings().await?.unwrap_or_default();
-        let cidrs = holdings.iter().flat_map(|holding| &holding.cidrs);
-        let held = cidrs.map(Ipv4Cidr::address).collect();
+        let held = self.occupying(&holdings);
         Ok(Facts {
             node,
             ipam,
             held,
             held_elsewhere: Vec::new(),
+            silent: self.0.silence.silent_peers(),
         })
     }
 }
@@ -221,16 +336,28 @@ impl Facts {
         let current = current.map(|network| network.subnet);
         let is_available =
             |cidr| !needs_address && Some(cidr) == current || self.is_available(cidr);
+        self.with_surroundings(known, name, &is_available, |all| all.choose(name, current))
+            .or(current)
+    }
+
+    /// Calls `decide` with all that the subnet of a name depends on.
+    fn with_surroundings<T>(
+        &self,
+        known: &Known,
+        name: &str,
+        is_available: &dyn Fn(Ipv4Cidr) -> bool,
+        decide: impl FnOnce(&Surroundings<'_>) -> T,
+    ) -> T {
         let own = known.all_own().filter(|network| network.name != name);
-        let surroundings = Surroundings {
+        let [present, absent] = known.by_presence(&self.silent);
+        decide(&Surroundings {
             range: self.range(),
-            present: own.chain(known.of_present_peers()).collect(),
-            absent: known.of_absent_peers().collect(),
+            present: own.chain(present).collect(),
+            absent,
             is_in_use: &|subnet| self.is_in_use(subnet),
             is_needed_otherwise: &|subnet| self.is_needed_otherwise(subnet),
-            is_available: &is_available,
-        };
-        surroundings.choose(name, current).or(current)
+            is_available,
+        })
     }
 
     /// Returns the subnet that Weft last chose for a network on this host, if the network can still have it.
@@ -245,7 +372,7 @@ impl Facts {
         };
         let is_reserved = known.all().any(|other| other.subnet == subnet);
         let is_possible = !last.is_fixed
-            && known::is_possible(subnet, &self.ipam)
+            && known::check_possible(subnet, &self.ipam).is_ok()
             && !known.reserved().any(is_rival)
             && (is_reserved || !self.is_in_use(subnet) && !self.is_needed_otherwise(subnet))
             && (!needs_address || self.is_available(subnet));
@@ -255,8 +382,25 @@ impl Facts {
     /// Returns whether this host can get an address in a subnet now.
     fn is_available(&self, subnet: Ipv4Cidr) -> bool {
         let shares = &self.ipam.shares;
+        let answers = |peer| shares.reachable().contains(&peer) && !self.silent.contains(&peer);
         shares.entries() == 0
-            || Subnet::new(subnet).is_ok_and(|subnet| shares.has_reachable_free(subnet))
+            || Subnet::new(subnet).is_ok_and(|subnet| shares.has_free(subnet, answers))
+    }
+
+    /// Returns the peers of which this host must ask one for an address in a subnet, unless they are known to be silent.
+    fn donors(&self, subnet: Ipv4Cidr) -> BTreeSet<PeerName> {
+        let shares = &self.ipam.shares;
+        let us = self.node.name();
+        let subnet = Subnet::new(subnet).ok();
+        let lacking = subnet.filter(|subnet| !shares.has_free(*subnet, |peer| peer == us));
+        let pieces = lacking
+            .into_iter()
+            .flat_map(|subnet| shares.pieces_of(subnet));
+        let mut donors = BTreeSet::from_iter(pieces.map(|(_, peer)| peer));
+        donors.retain(|peer| {
+            *peer != us && shares.reachable().contains(peer) && !self.silent.contains(peer)
+        });
+        donors
     }
 
     fn is_in_use(&self, subnet: Ipv4Cidr) -> bool {
@@ -293,13 +437,7 @@ impl Facts {
         if known.own(name).is_some_and(|own| own.subnet == subnet) {
             return Ok(subnet);
         }
-        if !known::is_possible(subnet, &self.ipam) {
-            return Err(NetworkError::OutsideRange(
-                subnet,
-                self.ipam.range,
-                self.ipam.default_subnet,
-            ));
-        }
+        known::check_possible(subnet, &self.ipam)?;
         match known
             .reserved()
             .find(|other| other.name != name && other.overlaps(subnet))

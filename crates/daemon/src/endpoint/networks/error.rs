@@ -2,7 +2,8 @@
 
 use std::net::Ipv4Addr;
 
-use ipam::address::Subnet;
+use ipam::network::UnfitSubnet;
+use linux::network::overlap::Overlap;
 use names::networks::{NAME_BYTES_MAX, NETWORKS_MAX};
 use wire::{Ipv4Cidr, PeerName};
 
@@ -20,18 +21,21 @@ pub enum NetworkError {
     #[error("the name of the network has more than {NAME_BYTES_MAX} bytes: choose a shorter one")]
     LongName,
     /// The host has as many networks as it can publish.
-    #[error("this host has {NETWORKS_MAX} networks: remove one")]
+    #[error("this host has {NETWORKS_MAX} networks, which is the limit: remove one")]
     TooMany,
     /// Every subnet of this range is taken.
     #[error(
         "no subnet of {0} is free for the network: remove another network, or create this one with --subnet"
     )]
     NoSubnet(Ipv4Cidr),
-    /// This subnet does not fit the range and the default subnet.
+    /// No network can have the subnet.
+    #[error("{0}: choose another, or leave it out")]
+    Unfit(#[from] UnfitSubnet),
+    /// This subnet overlaps a route of this host, such as that of its LAN or of a bridge.
     #[error(
-        "the subnet {0} must be a part of Weft's range {1}, and leave room for the default subnet {2}: choose another, or leave it out"
+        "the subnet {0} overlaps this host's route to {1}: remove that network, or choose another subnet on all hosts"
     )]
-    OutsideRange(Ipv4Cidr, Subnet, Subnet),
+    Routed(Ipv4Cidr, Overlap),
     /// This subnet overlaps that of the network with this description.
     #[error("the subnet {0} overlaps {1} of the network {2}: choose another, or leave it out")]
     Overlap(Ipv4Cidr, Ipv4Cidr, String),

@@ -5,6 +5,7 @@ use std::net::Ipv4Addr;
 use std::time::{Duration, Instant};
 
 use ipam::address::Subnet;
+use ipam::network::UnfitSubnet;
 use ipam::snapshot::IpamCounts;
 use names::networks::{NETWORKS_MAX, Network};
 use node::NodeSnapshot;
@@ -56,12 +57,9 @@ struct Stored {
     peers: BTreeSet<String>,
 }
 
-/// Returns whether a subnet lies in the range, and leaves room for containers outside networks.
-pub(super) fn is_possible(subnet: Ipv4Cidr, ipam: &IpamCounts) -> bool {
-    Subnet::new(subnet).is_ok_and(|subnet| {
-        ipam.range.range().encloses(subnet.range())
-            && !subnet.range().encloses(ipam.default_subnet.range())
-    })
+/// Returns a subnet, if a network can have it.
+pub(super) fn check_possible(subnet: Ipv4Cidr, ipam: &IpamCounts) -> Result<Subnet, UnfitSubnet> {
+    ipam::network::check_subnet(subnet, ipam.range, ipam.default_subnet)
 }
 
 impl Stored {
@@ -150,6 +148,38 @@ impl Known {
         self.own.values().map(|(network, _)| network)
     }
 
+    /// Returns one of this host's networks, with the runtimes that have it.
+    pub(super) fn with_runtimes(&self, name: &str) -> Option<&(Network, BTreeSet<String>)> {
+        self.own.get(name)
+    }
+
+    pub(super) fn own_count(&self) -> usize {
+        self.own.len()
+    }
+
+    /// Returns the networks of this host that may have to move: those whose name or addresses another network has too.
+    pub(super) fn own_with_rivals(&self) -> Vec<Network> {
+        let mut all = Vec::from_iter(self.all());
+        all.sort_by_key(|network| network.subnet.address());
+        let mut contested = BTreeSet::new();
+        for (index, network) in all.iter().enumerate() {
+            let later = all[index + 1..].iter();
+            for other in later.take_while(|other| network.overlaps(other.subnet)) {
+                if other.name != network.name {
+                    contested.extend([&network.name, &other.name]);
+                }
+            }
+        }
+
+        let differs = |other: &&Network| {
+            self.own(&other.name)
+                .is_some_and(|own| own.subnet != other.subnet)
+        };
+        contested.extend(self.others.keys().filter(differs).map(|other| &other.name));
+        let own = contested.into_iter().filter_map(|name| self.own(name));
+        own.cloned().collect()
+    }
+
     pub(super) fn of_runtime(&self, runtime: &str) -> impl Iterator<Item = &Network> {
         let own = self.own.values();
         own.filter_map(move |(network, runtimes)| runtimes.contains(runtime).then_some(network))
@@ -200,12 +230,16 @@ impl Known {
         self.with_peers().map(|(network, _)| network)
     }
 
-    pub(super) fn of_absent_peers(&self) -> impl Iterator<Item = &Network> {
-        let absent = self
-            .others
-            .iter()
-            .filter(|(_, holders)| holders.present.is_empty());
-        absent.map(|(network, _)| network)
+    /// Returns the networks of peers in two lists: those that a peer publishes that is not `silent`, and all others.
+    pub(super) fn by_presence(&self, silent: &BTreeSet<PeerName>) -> [Vec<&Network>; 2] {
+        let [mut present, mut absent] = [Vec::new(), Vec::new()];
+        for (network, holders) in &self.others {
+            match holders.present.is_subset(silent) {
+                true => absent.push(network),
+                false => present.push(network),
+            }
+        }
+        [present, absent]
     }
 
     /// Returns the networks of this host and of reachable peers.
@@ -270,7 +304,7 @@ impl Known {
         let published = node.names().into_iter().flat_map(|names| names.networks());
         for (peer, network) in published.filter(|(peer, _)| *peer != node.name()) {
             let has_room = self.others.len() < VARIANTS_MAX || self.others.contains_key(&network);
-            if has_room && is_possible(network.subnet, ipam) {
+            if has_room && check_possible(network.subnet, ipam).is_ok() {
                 let holders = self.others.entry(network).or_default();
                 holders.present.insert(peer);
                 holders.absent.remove(&peer);
@@ -301,5 +335,41 @@ impl Known {
                 Some(_) => {}
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_network_whose_name_or_addresses_another_has_may_have_to_move() {
+        let network = |name: &str, subnet: &str| Network {
+            name: name.to_owned(),
+            subnet: subnet.parse().expect("a subnet"),
+            is_fixed: false,
+            settings: 0,
+        };
+        let mut known = Known::default();
+        for (name, subnet) in [
+            ("alone", "10.33.0.0/22"),
+            ("agreed", "10.34.0.0/22"),
+            ("disputed", "10.35.0.0/22"),
+            ("covered", "10.36.8.0/22"),
+            ("covering", "10.37.0.0/22"),
+        ] {
+            known.set_own(network(name, subnet), Some("docker"));
+        }
+        for (name, subnet) in [
+            ("agreed", "10.34.0.0/22"),
+            ("disputed", "10.38.0.0/22"),
+            ("large", "10.36.0.0/16"),
+            ("small", "10.37.1.0/24"),
+        ] {
+            known.others.entry(network(name, subnet)).or_default();
+        }
+
+        let names = known.own_with_rivals().into_iter().map(|own| own.name);
+        assert_eq!(Vec::from_iter(names), ["covered", "covering", "disputed"]);
     }
 }

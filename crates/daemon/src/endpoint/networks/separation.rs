@@ -9,7 +9,8 @@ use ipam::snapshot::Shares;
 use linux::container::attach::AttachError;
 use linux::container::attachments::find_attachments;
 use linux::container::part_routes;
-use linux::netfilter::isolation::{self, Plan, Reach};
+use linux::netfilter::isolation::{self, Hold, Plan, Reach};
+use linux::network::subnet_routes;
 use names::networks::Network;
 use platform::task;
 use report::health::{Condition, Kind};
@@ -137,6 +138,35 @@ impl NamedNetworks {
         conditions
     }
 
+    /// Returns the subnets in which this host holds an address for published ports or for its own programs.
+    pub(crate) fn held(&self) -> BTreeMap<Ipv4Cidr, Hold> {
+        self.0.holds.held()
+    }
+
+    /// Begins to hold a subnet as a guest.
+    pub(in crate::endpoint) async fn begin_hold(
+        &self,
+        subnet: Ipv4Cidr,
+    ) -> Result<(), NetworkError> {
+        self.check_routes(&self.facts().await?, subnet).await?;
+        self.0.holds.begin(subnet);
+        Ok(())
+    }
+
+    /// Says what else the address in a held subnet is for, or ends the hold. It has no effect on other subnets.
+    pub(in crate::endpoint) async fn change_hold(&self, subnet: Ipv4Cidr, hold: Option<Hold>) {
+        if self.0.holds.set(subnet, hold) {
+            self.keep_isolated().await;
+        }
+    }
+
+    /// Admits the connections from published ports to this host's members of a subnet.
+    pub(in crate::endpoint) async fn admit_entrances(&self, subnet: Ipv4Cidr) {
+        if self.0.holds.enter(subnet) {
+            self.keep_isolated().await;
+        }
+    }
+
     /// Brings the rules up to date, as is needed when the host or an unconfined port has a new address.
     pub(in crate::endpoint) async fn keep_isolated(&self) {
         let _turn = self.0.applied.lock().await;
@@ -162,7 +192,12 @@ impl NamedNetworks {
         let routes = self.routes(&plan);
         let bridge = self.0.host.bridge().to_owned();
         let loaded = self.0.host.call(move |host| {
-            plan.may_route = !plan.local.is_empty() || !host.exposed().is_empty();
+            let reserved = plan.outside.intersection(&plan.local).copied().map(Cidr::from);
+            if let Err(error) = subnet_routes::reserve(&reserved.collect()) {
+                tracing::warn!(%error, "cannot keep new bridges out of the subnets of named networks");
+            }
+            plan.host_addresses = host.exposed();
+            plan.may_route = !plan.local.is_empty() || !plan.host_addresses.is_empty();
             Ok(isolation::apply(&bridge, plan))
         });
         let loaded = loaded.await.map_err(AddressError::from)?;
@@ -178,7 +213,11 @@ impl NamedNetworks {
             prefix: self.0.host.families.configured.prefix(),
             ..Plan::default()
         };
+        let range = self.0.summary.lock().range;
         for network in known.all() {
+            if range.is_some_and(|range| !range.contains(network.subnet.address().to_bits())) {
+                plan.outside.insert(network.subnet);
+            }
             plan.subnets.entry(network.subnet).or_insert_with(|| Reach {
                 parts: known.parts_of(network),
                 foreign: BTreeSet::new(),
@@ -201,6 +240,7 @@ impl NamedNetworks {
                 }
             }
         });
+        self.0.holds.add_to(&mut plan);
         plan
     }
 

@@ -130,6 +130,7 @@ fn strangers<'a>(
             && own.contains(address)
             && peer != node.name()
             && !container.starts_with("weave:")
+            && !host::EndpointId::parse(container).is_client()
         {
             found.entry(own).or_default().insert(peer);
         }

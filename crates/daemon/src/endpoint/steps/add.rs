@@ -349,6 +349,9 @@ impl Steps {
     }
 
     async fn expose(&self, cidrs: &[Ipv4Cidr], exposure: Exposure) -> Performed {
+        for &cidr in cidrs {
+            self.share_hold(cidr.into()).await;
+        }
         let cidrs = cidrs.to_vec();
         let expose = move |host: &mut Host| {
             for cidr in cidrs {

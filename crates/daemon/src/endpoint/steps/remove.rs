@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use host::{EndpointId, Outcome, TableEvent};
 use ipam::{Delete, Free, Remember};
+use linux::netfilter::isolation::Hold;
 use wire::{Cidr, Ipv4Cidr};
 
 use super::{Performed, Steps, forget_connections};
@@ -57,6 +58,8 @@ impl Steps {
         let unnamed = Vec::from_iter(addresses.iter().copied().filter(|cidr| !is_named(cidr)));
         let gateways = self.gateways_in_use(&unnamed).await?;
         addresses.retain(|cidr| !gateways.contains(cidr));
+        let mut kept = gateways.clone();
+        kept.extend(self.keep_held(&unnamed, &mut addresses).await);
 
         let warn = |gateway| {
             format!(
@@ -69,13 +72,27 @@ impl Steps {
         };
 
         let hide = move |host: &mut Host| {
-            for gateway in gateways {
+            for gateway in kept {
                 host.expose_as_gateway(gateway)?;
             }
             addresses.iter().try_for_each(|cidr| host.hide(*cidr))
         };
         self.host.call(hide).await?;
         Ok(performed)
+    }
+
+    /// Takes those `unnamed` addresses out of the `hidden` ones that published ports or exposed networks need, and returns them.
+    async fn keep_held(&self, unnamed: &[Cidr], hidden: &mut Vec<Cidr>) -> Vec<Cidr> {
+        let mut kept = Vec::new();
+        for subnet in self.networks.held().into_keys() {
+            let is_held =
+                |cidr: &mut Cidr| cidr.network() == subnet.into() && unnamed.contains(cidr);
+            for address in Vec::from_iter(hidden.extract_if(.., is_held)) {
+                self.networks.change_hold(subnet, Some(Hold::Guest)).await;
+                kept.push(address);
+            }
+        }
+        kept
     }
 
     /// Deletes the interface, names and record of an endpoint that a runtime added, and returns the addresses that it had or

@@ -56,8 +56,9 @@ fn refusal(error: NetworkError) -> Refusal {
     } else if matches!(
         error,
         NetworkError::Disabled
-            | NetworkError::OutsideRange(..)
+            | NetworkError::Unfit(_)
             | NetworkError::Overlap(..)
+            | NetworkError::Routed(..)
             | NetworkError::Occupied(..)
     ) {
         Refusal::bad(format!(

@@ -14,9 +14,11 @@ import { fitted, layout, shortNames } from "./labels.js";
  * @typedef {{hostname: string, address: string, ipv6_address?: string, container: string, peer_name: string}} Entry
  * @typedef {{id: string, name: string, address: ?string, ipv6_address?: string}} Namespace
  * @typedef {{first: string, address_count: number, peer: Named, reachable: boolean}} Share
+ * @typedef {{ports: {port: string, service: string, containers: string[]}[], networks: string[],
+ *   clients: {name: string, networks: string[], addresses: string[], handshake_secs: ?number}[]}} Access
  * @typedef {Named & {version: string, encryption: boolean, sparse: boolean, attachments: number, troubles: Trouble[],
  *   acknowledged?: Trouble[], peers: Named[], lost_peers?: (Named & {lost_secs: number, address?: ?string})[], connections: Connection[],
- *   ipam: ?{ring: Share[]}, dns: ?{entries: Entry[]}}} Status
+ *   ipam: ?{ring: Share[]}, dns: ?{entries: Entry[]}, access?: Access}} Status
  * @typedef {{version: ?string, attachments: ?number, troubles: Trouble[], namespaces: Namespace[]}} Host
  * @typedef {{status: Status, links: [number, number, boolean, ?string][], hosts: Record<string, Host>, namespaces: Namespace[],
  *   period_secs: number}} Overview
@@ -315,6 +317,21 @@ function table(title, heads, rows, rowsMax = Infinity) {
   return rows.length ? [make("h3", {}, title), body, ...more] : [];
 }
 
+/** Returns the tables of the ways into the networks through this host. @param {Access} access @param {string} text */
+function accessTables({ ports, networks, clients }, text) {
+  /** @param {string} title @param {string[]} heads @param {string[][]} rows */
+  const searched = (title, heads, rows) => {
+    const found = rows.filter((cells) => anyHas(cells, text));
+    return table(title, heads, found.length ? found : rows, ROWS_MAX);
+  };
+  return [
+    ...searched("Published ports", ["Port", "Service", "Containers"], ports.map((it) => [it.port, it.service, it.containers.join(", ") || "none"])),
+    ...searched("Exposed networks", ["Network"], networks.map((name) => [name])),
+    ...searched("WireGuard clients", ["Client", "Networks", "Last handshake"], clients.map((it) =>
+      [it.name, it.networks.join(", "), it.handshake_secs === null ? "none" : `${duration(it.handshake_secs)} ago`])),
+  ];
+}
+
 /** @param {Peer} peer @param {Status} status @param {string} text */
 function details(peer, status, text) {
   const { tunnel, relay, relay_reason, address, on_demand } = peer.connection ?? {};
@@ -351,6 +368,7 @@ function details(peer, status, text) {
     make("h2", {}, peer.nickname || peer.name),
     make("table", {}, ...facts.map(([name, value]) => make("tr", {}, make("th", { scope: "row" }, String(name)), make("td", {}, String(value))))),
     ...table("Containers and namespaces", ["DNS name", "Address", "Owner"], found.length ? found : containers, ROWS_MAX),
+    ...(peer.isOwn && status.access ? accessTables(status.access, text) : []),
     ...table("Links", ["Peer", "Tunnel", ...(hasLoss ? ["Loss"] : [])], links),
   ];
 }

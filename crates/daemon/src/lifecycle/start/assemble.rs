@@ -28,6 +28,7 @@ use super::origin::{Opened, Origin, Taken};
 use super::peers;
 use super::runtimes::Runtimes;
 use super::signals::Signals;
+use crate::access::Access;
 use crate::base::config::Config;
 use crate::base::notify::notify;
 use crate::base::passphrase;
@@ -342,12 +343,10 @@ impl Core {
             tasks,
         );
 
-        let keeps_extern_names =
-            handover::is_successor() || !is_stopped_by_weave(&config.host.state_dir);
-        let restored = endpoints
-            .restore(gc, &store, keeps_extern_names, tasks)
-            .await;
+        let keeps_names = handover::is_successor() || !is_stopped_by_weave(&config.host.state_dir);
+        let restored = endpoints.restore(gc, &store, keeps_names, tasks).await;
         let may_change_network = record_start(config, &store, tasks)?;
+        let access = Access::new((name, &driver), &host, &endpoints, dns.clone(), &store)?;
 
         let (passphrase_remarks, follower) =
             follow_passphrases(config, &driver, &plane, &store, tasks);
@@ -362,6 +361,7 @@ impl Core {
             runtimes: runtimes.for_status(),
             networks: endpoints.networks().clone(),
             macs: endpoints.macs(),
+            access: Arc::clone(&access),
             passphrase_remarks,
             has_started: false.into(),
             blocked_peers: BlockedPeers::default(),
@@ -380,6 +380,7 @@ impl Core {
             driver,
             plane,
             endpoints,
+            access,
             status,
             store,
             dns,
@@ -396,7 +397,7 @@ impl Core {
     }
 }
 
-/// Starts the HTTP API, the runtimes and the link to the host's resolver.
+/// Starts the HTTP API, the runtimes, the published ports and the link to the host's resolver.
 async fn start_front_ends(
     api: &Arc<Api>,
     config: &Config,
@@ -411,6 +412,7 @@ async fn start_front_ends(
     if let Some(dns) = &api.dns {
         dns.mark_started();
     }
+    kept.extend(api.access.start(tasks));
     kept.push(host_resolver::start(api, config, tasks));
 
     let state_dir = config.host.state_dir.clone();
@@ -523,6 +525,9 @@ impl Stop {
             replace_process: None,
         });
 
+        if let Some(dns) = &state.api.dns {
+            dns.start_fallbacks().await;
+        }
         presence::announce_departure(peers, departure.cause).await;
         let Some(replace_process) = departure.replace_process else {
             return Ok(());

@@ -207,7 +207,8 @@ impl Interface {
         }
 
         let peer = port.and_then(|port| port.peer.as_ref());
-        self.member.netns_id = peer.map(|peer| peer.netns_id);
+        let is_client = entry.is_some_and(|entry| entry.id.is_client());
+        self.member.netns_id = peer.filter(|_| !is_client).map(|peer| peer.netns_id);
         if let Some(name) = entry.and_then(Entry::name) {
             self.name = name;
         }

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use dns_server::Dns;
 use linux::netfilter::nft::NftError;
 use linux::netfilter::policy_tables::{self, PolicyTables};
-use linux::netfilter::tables::PORTS;
+use linux::netfilter::tables::{PUBLISHING, Table};
 use names::ZoneChange;
 use platform::clock;
 use platform::store::StoreError;
@@ -320,7 +320,7 @@ impl ContainerRules {
 
     fn set_route_localnet(&mut self, is_on: bool) {
         // Containers that have started before `--policy` was given may still need it.
-        if is_on || self.routes_localnet && !PORTS.has_rules() {
+        if is_on || self.routes_localnet && !PUBLISHING.into_iter().any(Table::has_rules) {
             linux::system::sysctl::set_route_localnet(&self.compiler.settings().bridge, is_on);
         }
         self.routes_localnet = is_on;

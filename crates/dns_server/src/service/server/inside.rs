@@ -1,28 +1,69 @@
 //! The part of the server thread that answers at the sockets inside containers.
 
 use std::io;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use linux::container::resolver::ResolverSockets;
 use linux::socket::cmsg::UdpPeer;
 use names::Transport;
-use names::answer::QueryAction;
+use names::answer::{QueryAction, withheld_names};
 use names::screen::server_failure;
 use rustix::event::epoll;
 
 use super::{ReplyTo, Server, Source};
 use crate::service::containers::{ContainerId, ContainerView, Relay};
 use crate::service::deferred::DeferredQuery;
+use crate::service::feed::{ContainerCommand, Plan};
 use crate::service::streams::{Client, Job};
 
 impl Server {
-    pub(super) fn enter_container(
-        &mut self,
-        id: ContainerId,
-        sockets: ResolverSockets,
-        view: ContainerView,
-    ) {
+    pub(super) fn handle_container_command(&mut self, command: ContainerCommand, now: Instant) {
+        match command {
+            ContainerCommand::Enter(id, sockets, view) => self.enter_container(id, sockets, view),
+            ContainerCommand::Update(id, view)
+                if self
+                    .containers
+                    .get(id)
+                    .is_none_or(|known| known.view == view) =>
+            {
+                return;
+            }
+            ContainerCommand::Update(id, view) => self.containers.update(id, view),
+            ContainerCommand::LocalNetworks(local) => self.zone.set_local_networks(local),
+            ContainerCommand::Leave(id) => {
+                if let Some(sockets) = self.containers.remove(id) {
+                    self.unwatch_container(&sockets);
+                }
+            }
+            ContainerCommand::Relayed(id, stream, response) => {
+                let response = self.containers.screen(id, response);
+                return self.reply(ReplyTo::Stream(stream, Client::Container(id)), response);
+            }
+            // A receiver is gone if the daemon is stopping.
+            ContainerCommand::Plans(reply) => return drop(reply.send(self.plans())),
+            ContainerCommand::Withheld(networks, domains, reply) => {
+                let names = withheld_names(&self.zone, &networks, domains.as_deref());
+                return drop(reply.send(names));
+            }
+        }
+        self.deferred.retry_now(now);
+        self.fallback_outdated.notify_one();
+    }
+
+    /// Returns what the fallbacks of all containers depend on, and whether all names have arrived.
+    fn plans(&self) -> (Vec<Plan>, bool) {
+        let plans = self.containers.iter().map(|(id, container)| Plan {
+            id,
+            sockets: Arc::downgrade(&container.sockets),
+            view: container.view.clone(),
+        });
+        let is_complete = self.zone.is_complete() && self.changes.is_empty();
+        (plans.collect(), is_complete)
+    }
+
+    fn enter_container(&mut self, id: ContainerId, sockets: ResolverSockets, view: ContainerView) {
         // As in `listen`, an inherited socket may already hold queries.
         self.apply_all_changes();
         if !self.is_drained
@@ -166,6 +207,7 @@ impl Server {
         let response = match self.upstream_inbox.receive(&relay.socket) {
             Ok(0) => return,
             Ok(_) => self.upstream_inbox.get(0).map(|(_, bytes)| bytes.to_vec()),
+            Err(_) if self.containers.repeat_relay(number) => return,
             Err(_) => None,
         };
         if let Some(relay) = self.containers.take_relay(number) {

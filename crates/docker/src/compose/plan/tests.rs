@@ -8,13 +8,23 @@ use super::*;
 fn plan(project: &Value, services: &[&str]) -> Result<Plan, Refusal> {
     let project = Project::parse(project.to_string().as_bytes()).unwrap();
     let networks = [("proxy", "bridge"), ("mesh", "weft")];
-    project.plan(&Host {
-        services: &services.iter().map(ToString::to_string).collect(),
+    let networks = networks.map(|(name, driver)| (name.to_owned(), driver.to_owned()));
+    let mut placement = PlacementFile::default();
+    placement.change(|placed| {
+        placed.insert("db".to_owned(), ["b".to_owned(), "c".to_owned()].into());
+        placed.extend(
+            services
+                .iter()
+                .map(|name| (name.to_string(), ["a".to_owned()].into())),
+        );
+    });
+    let host = Host {
+        name: "a",
+        bridges: &Bridges::default(),
         driver: "weft",
-        networks: &networks
-            .map(|(name, driver)| (name.to_owned(), driver.to_owned()))
-            .into(),
-    })
+        networks: Some(&networks.into()),
+    };
+    project.plan(&placement, &host)
 }
 
 #[test]
@@ -23,10 +33,12 @@ fn the_document_hides_other_services_and_changes_only_bridges() {
         "name": "shop",
         "services": {
             "cache": {},
+            "tool": { "profiles": ["tools"] },
             "db": { "depends_on": { "cache": { "condition": "service_started" } } },
             "web": {
                 "depends_on": { "cache": { "condition": "service_started" }, "db": { "condition": "service_healthy" } },
                 "networks": { "back": { "ipv6_address": "fd00::2" }, "lan": null },
+                "links": ["db", "db:store", "cache:memory"],
             },
         },
         "networks": {
@@ -42,31 +54,41 @@ fn the_document_hides_other_services_and_changes_only_bridges() {
     });
 
     let plan = plan(&project, &["cache", "web"]).unwrap();
-    let expected = r#"x-weft: ["cache","web"]
-services:
+    let expected = r#"services:
+  "cache":
+    labels: { weft.compose.host: "a" }
   "db":
-    profiles: !override [elsewhere]
+    labels: { weft.compose.host: "b,c" }
+    profiles: [elsewhere]
+  "tool":
+    labels: { weft.compose.host: "" }
+    scale: 0
+    deploy: { replicas: 0 }
   "web":
+    labels: { weft.compose.host: "a" }
     depends_on:
       "db": { condition: "service_healthy", required: false }
+    external_links:
+      - "db:store"
     networks:
-      "back": { ipv6_address: !reset null }
+      "back": { ipv6_address: "" }
 networks:
   "back":
-    driver: "weft"
-    ipam: !override { driver: "weft", config: [{"subnet":"10.40.0.0/24"}] }
+    driver: "${WEFT_DRIVER:-weft}"
+    ipam: { driver: "${WEFT_DRIVER:-weft}", config: [{"subnet":"10.40.0.0/24"}] }
     enable_ipv6: false
 "#;
-    assert_eq!(plan.document, expected);
+    assert_eq!(plan.document, format!("{HEADER}{expected}"));
     assert_eq!(plan.networks, ["shop_back"]);
     assert_eq!(
         plan.subnets,
         [("back".to_owned(), "10.40.0.0/24".to_owned())]
     );
 
-    let [lan, proxy] = &plan.warnings[..] else {
+    let [back, lan, proxy] = &plan.warnings[..] else {
         panic!("{:?}", plan.warnings);
     };
+    assert!(back.contains("back loses enable_ipv6"));
     assert!(lan.contains("shop_lan keeps its driver macvlan"));
     assert!(proxy.contains("proxy has the driver bridge"));
 }
@@ -82,7 +104,7 @@ fn services_that_share_a_namespace_or_all_volumes_stay_together() {
         for services in [["app"], ["vpn"]] {
             assert_eq!(
                 plan(&project, &services).unwrap_err().hint,
-                "list both app and vpn, or neither"
+                "give app and vpn the same hosts"
             );
         }
         assert!(plan(&project, &["app", "vpn"]).is_ok() && plan(&project, &["db"]).is_ok());
@@ -92,14 +114,14 @@ fn services_that_share_a_namespace_or_all_volumes_stay_together() {
 #[test]
 fn a_restriction_of_dockers_bridge_is_not_dropped() {
     let with_option = |option: &str, value: &str| {
-        let options = json!({ format!("{BRIDGE_OPTION}{option}"): value });
+        let options = json!({ format!("com.docker.network.bridge.{option}"): value });
         let project = json!({ "name": "shop", "services": { "db": {} }, "networks": { "back": { "driver_opts": options } } });
         plan(&project, &["db"])
     };
 
     assert!(with_option("host_binding_ipv4", "127.0.0.1").is_err());
     assert!(with_option("enable_icc", "false").is_err());
-    assert!(with_option("enable_icc", "true").is_ok() && with_option("name", "br0").is_ok());
+    assert!(with_option("enable_icc", "true").is_ok());
 }
 
 #[test]
@@ -113,6 +135,18 @@ fn a_volume_that_another_host_would_write_is_named() {
 
     assert!(warnings(uses(false))[0].starts_with("web shares the volume media with worker"));
     assert!(warnings(uses(true)).is_empty());
+}
+
+#[test]
+fn only_a_constraint_of_the_host_name_places_a_service() {
+    let constrained = |list: Value| json!({ "deploy": { "placement": { "constraints": list } } });
+    let project = json!({ "name": "shop", "services": {
+        "db": constrained(json!(["node.role == manager", "node.hostname==host1"])),
+        "web": constrained(json!(["node.hostname != host1"])),
+    } });
+    let project = Project::parse(project.to_string().as_bytes()).unwrap();
+    let expected = [("db".to_owned(), ["host1".to_owned()].into())];
+    assert_eq!(project.constraints(), expected.into());
 }
 
 #[test]
@@ -131,6 +165,6 @@ proptest! {
     fn a_name_never_adds_a_line_to_the_document(name in "[a\n\r\"#:\\\\ ]{1,8}") {
         let project = json!({ "name": "shop", "services": { "db": {}, &name: {} }, "networks": { &name: {} } });
         let document = plan(&project, &["db"]).unwrap().document;
-        prop_assert_eq!(document.split_terminator(['\n', '\r']).count(), 8);
+        prop_assert_eq!(document.split_terminator(['\n', '\r']).count(), 11);
     }
 }

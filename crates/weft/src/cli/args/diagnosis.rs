@@ -27,7 +27,9 @@ empty UDP datagram. The exit status is 0 only if the probes get there and back.
 Examples:
   weft explain web db
   weft explain 10.32.0.1 db --port 5432
-  weft explain shop/web shop/dns --port 53/udp";
+  weft explain shop/web shop/dns --port 53/udp
+  weft explain internet 443       through a port of 'weft publish'; or give a client's address
+  weft explain anna db.shop       from a WireGuard client, or from this host by its nickname";
 
 /// The arguments of `doctor`.
 #[derive(Args)]
@@ -71,7 +73,7 @@ pub(crate) struct AcknowledgeArgs {
 pub(crate) struct ExplainArgs {
     /// The source: a DNS name, an address, NAMESPACE/POD, or a container or namespace of this host.
     pub(crate) from: String,
-    /// The destination, in the same forms.
+    /// The destination, in the same forms, or a port that this host publishes.
     pub(crate) to: String,
     /// The port to try, such as 80, 80/tcp or 53/udp.
     #[arg(long, value_name = "PORT")]

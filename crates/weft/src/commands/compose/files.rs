@@ -1,21 +1,16 @@
-//! Finds a project's files as Compose does, and reads and writes its override file.
+//! Finds a project's files as Compose does.
 
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, anyhow, ensure};
-use docker::compose::override_file::OverrideFile;
-use docker::compose::{FILE_NAMES, OVERRIDE_NAMES};
-use platform::files;
-use platform::text::{decode, decode_lossy};
+use docker::compose::placement::directory_for;
+use docker::compose::{FILE_NAMES, OVERRIDE_NAMES, OWN_NAME};
+use platform::text::decode_lossy;
 
 use crate::cli::args::compose::ComposeArgs;
 
-/// The file for Weft's document if the project's files are named, and none of them is an override file. An override
-/// file that was left out may be meant for another environment.
-const OWN_NAME: &str = "compose.weft.yaml";
-/// The size limit of an override file and of a file with variables.
-const FILE_BYTES_MAX: usize = 4 << 20;
+/// The size limit of a project's file and of a file with variables.
+pub(super) const FILE_BYTES_MAX: usize = 4 << 20;
 
 /// How Compose learns of a project's files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -32,7 +27,7 @@ pub(super) enum Source {
 pub(super) struct Files {
     /// In the order in which Compose must merge them. The override file is among them, and may not exist yet.
     pub(super) all: Vec<PathBuf>,
-    /// The file for Weft's document.
+    /// The file for Weft's document if that is for one host.
     pub(super) override_path: PathBuf,
     pub(super) source: Source,
 }
@@ -117,9 +112,25 @@ impl Files {
         })
     }
 
+    /// Returns whether one of the files is surely on all hosts. An override file that nobody has named may be a developer's own.
+    pub(super) fn is_deployed(&self, path: &Path) -> bool {
+        path != self.override_path || self.source != Source::Search && !path.ends_with(OWN_NAME)
+    }
+
+    /// Returns the directory of the placement, relative to the project's.
+    pub(super) fn relative_placement_directory(&self) -> String {
+        directory_for(self.all.iter().map(PathBuf::as_path))
+    }
+
+    pub(super) fn placement_directory(&self) -> PathBuf {
+        self.all[0].with_file_name(self.relative_placement_directory())
+    }
+
     /// Returns what the user must do if Compose does not read the override file by itself.
     pub(super) fn warning(&self) -> Option<String> {
-        let path = self.override_path.display();
+        let path = Some(&self.override_path)
+            .filter(|path| path.ends_with(OWN_NAME) && path.exists())?
+            .display();
         match self.source {
             Source::Search | Source::Variable { has_override: true } => None,
             Source::Variable {
@@ -160,67 +171,6 @@ fn assigned(text: &str, name: &str) -> Option<String> {
         let value = value.split(" #").next()?.trim();
         (left.trim() == name).then(|| value.trim_matches(['"', '\'']).to_owned())
     })
-}
-
-/// The override file as the command has found it.
-pub(super) struct Override {
-    pub(super) path: PathBuf,
-    /// Empty if there is no such file.
-    bytes: Vec<u8>,
-    text: String,
-}
-
-impl Override {
-    pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
-        let reading = || format!("reading {}", path.display());
-        let bytes = if path.exists() {
-            linux::system::file::read(path, FILE_BYTES_MAX).with_context(reading)?
-        } else {
-            Vec::new()
-        };
-        Ok(Self {
-            path: path.to_owned(),
-            text: decode(&bytes).with_context(reading)?,
-            bytes,
-        })
-    }
-
-    pub(super) fn parse(&self) -> anyhow::Result<OverrideFile<'_>> {
-        OverrideFile::parse(&self.text)
-            .with_context(|| format!("cannot change {}", self.path.display()))
-    }
-
-    /// Gives the file this text, and returns whether that is new.
-    pub(super) fn replace(&self, text: &str, project: &Files) -> anyhow::Result<bool> {
-        let is_new = text != self.text;
-        if is_new {
-            self.write(text.as_bytes(), project)?;
-        }
-        Ok(is_new)
-    }
-
-    /// Gives the file the bytes that it had.
-    pub(super) fn restore(&self, project: &Files) -> anyhow::Result<()> {
-        self.write(&self.bytes, project)
-    }
-
-    /// Removes the file if there are no bytes, because Compose refuses an empty file. A new file gets the owner of the
-    /// project's first file, who may be another user than root.
-    fn write(&self, bytes: &[u8], project: &Files) -> anyhow::Result<()> {
-        let path = std::path::absolute(&self.path)?;
-        if bytes.is_empty() {
-            return files::remove(&path);
-        }
-        if path.exists() {
-            return files::rewrite(&path, bytes, 0o777);
-        }
-
-        let model = project.all[0].metadata()?;
-        files::replace(&path, bytes, 0o600)?;
-        std::os::unix::fs::lchown(&path, Some(model.uid()), Some(model.gid()))
-            .and_then(|()| std::fs::set_permissions(&path, model.permissions()))
-            .with_context(|| format!("setting the owner of {}", path.display()))
-    }
 }
 
 #[cfg(test)]

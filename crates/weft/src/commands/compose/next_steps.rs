@@ -1,4 +1,4 @@
-//! The commands that take a project from what Docker has now to what its override file says, without the loss of data.
+//! The commands that take a project from what Docker has now to what its placement says, without the loss of data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -27,10 +27,7 @@ struct Container {
 
 impl Existing {
     pub(super) fn find(project: &str) -> anyhow::Result<Self> {
-        let networks = run(
-            &["docker", "network", "ls", "--format={{.Driver}} {{.Name}}"],
-            "",
-        );
+        let networks = run(&["docker", "network", "ls", "--format={{.Driver}} {{.Name}}"]);
         let networks = networks.context("listing Docker's networks")?;
         let pairs = networks.lines().filter_map(|line| line.split_once(' '));
 
@@ -40,7 +37,7 @@ impl Existing {
             "--format={{{{.Names}}}} {{{{.State}}}} {{{{.Networks}}}} {}",
             labels.join(" ")
         );
-        let containers = run(&["docker", "ps", "--all", &format], "");
+        let containers = run(&["docker", "ps", "--all", &format]);
         let containers = containers.context("listing Docker's containers")?;
 
         Ok(Self {
@@ -111,6 +108,16 @@ pub(super) struct Step {
     pub(super) commands: Vec<String>,
 }
 
+impl Step {
+    /// Returns the step for a machine that is none of the project's hosts. `compose` is the command line that calls Compose.
+    pub(super) fn on_each_host(compose: &str) -> Self {
+        Self {
+            reason: "To start, on each host".to_owned(),
+            commands: vec![format!("{compose} up -d")],
+        }
+    }
+}
+
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         writeln!(f, "{}:", self.reason)?;
@@ -120,15 +127,15 @@ impl fmt::Display for Step {
     }
 }
 
-/// Returns what the user runs next. `compose` is the command line that calls Compose for the project, and `services` are those of
-/// this host.
+/// Returns what the user runs next. `compose` is the command line that calls Compose for the project.
 pub(super) fn after_placing(
     compose: &str,
-    services: &BTreeSet<String>,
     plan: &Plan,
     existing: &Existing,
     driver: &str,
+    is_for_one_host: bool,
 ) -> Vec<Step> {
+    let services = &plan.services;
     let is_outdated = |name: &&String| {
         existing
             .networks
@@ -141,7 +148,8 @@ pub(super) fn after_placing(
     let mut steps = vec![if outdated.is_empty() {
         // A stopped container may still be tied to a network that an earlier move has removed.
         let stopped = existing.services_with(services, |container| !container.is_running);
-        let stop = (!leaving.is_empty()).then(|| format!("{compose} stop {leaving}"));
+        let stop =
+            (is_for_one_host && !leaving.is_empty()).then(|| format!("{compose} stop {leaving}"));
         let renew =
             (!stopped.is_empty()).then(|| format!("{compose} up -d --force-recreate {stopped}"));
         Step {
@@ -157,10 +165,12 @@ pub(super) fn after_placing(
     }];
 
     if !leaving.is_empty() {
+        // With a placement for all hosts, a service goes on running here until it has been moved.
+        let flags = if is_for_one_host { "-f" } else { "-sf" };
         steps.push(Step {
             reason: "Other hosts' services still have containers here. When they run there, with a copy of their data, remove these, \
                      and then their volumes, which are out of date".to_owned(),
-            commands: vec![format!("{compose} rm -f {leaving}")],
+            commands: vec![format!("{compose} rm {flags} {leaving}")],
         });
     }
     steps

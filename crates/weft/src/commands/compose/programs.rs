@@ -5,13 +5,15 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use anyhow::{Context, anyhow, ensure};
+use docker::compose::placement::VARIABLE;
 use docker::compose::plan::Project;
 
+use super::edits::Found;
 use super::files::{Files, Source};
 use crate::cli::args::compose::ComposeArgs;
 
-/// The first release of Compose that knows `!override`.
-const VERSION_MIN: [u32; 3] = [2, 24, 4];
+/// The oldest release of Compose that is known to let an included file override a project's settings.
+const VERSION_MIN: [u32; 2] = [2, 26];
 /// The ways to call Compose, in the order in which they are tried.
 const COMMANDS: [&[&str]; 2] = [&["docker", "compose"], &["docker-compose"]];
 
@@ -24,7 +26,7 @@ pub(super) struct Compose {
 impl Compose {
     pub(super) fn find(args: &ComposeArgs) -> anyhow::Result<Self> {
         let found = COMMANDS.into_iter().find_map(|command| {
-            let version = run(&[command, &["version", "--short"]].concat(), "").ok()?;
+            let version = run(&[command, &["version", "--short"]].concat()).ok()?;
             Some((command, version))
         });
         let (command, version) = found.context(
@@ -37,7 +39,7 @@ impl Compose {
         let numbers = Vec::from_iter(parts.map_while(|part| part.parse::<u32>().ok()));
         ensure!(
             numbers.is_empty() || numbers[..] >= VERSION_MIN[..],
-            "Compose {version} is too old: install 2.24.4 or later"
+            "Compose {version} is too old: install 2.26 or later"
         );
 
         let mut words = Vec::from_iter(command.iter().map(ToString::to_string));
@@ -50,28 +52,42 @@ impl Compose {
         Ok(Self { words })
     }
 
-    /// Returns the project without Weft's document, and with the services of all profiles. `own_settings` is the
-    /// user's part of the override file.
-    pub(super) fn own_project(
+    /// Describes the project without Weft's document, and with the services of all profiles. `found` has the files' contents.
+    pub(super) fn describe_own_project(
         &self,
         files: &Files,
-        own_settings: Option<&str>,
-    ) -> anyhow::Result<Project> {
+        found: &[Found],
+    ) -> anyhow::Result<String> {
         let mut words = self.words.clone();
-        for path in &files.all {
-            if *path != files.override_path {
-                words.extend(file_flag(path));
-            } else if own_settings.is_some() {
-                words.extend(file_flag(Path::new("-")));
+        let mut input = "";
+        for (path, found) in files.all.iter().zip(found) {
+            let parsed = found.parse()?;
+            // The document in an override file may be that of release 0.5.0, which includes no other file.
+            match parsed.own_settings() {
+                None if *path == files.override_path => {}
+                Some(own) if *path == files.override_path && parsed.has_document() => {
+                    words.extend(file_flag(Path::new("-")));
+                    input = own;
+                }
+                Some(_) | None => words.extend(file_flag(path)),
             }
         }
-        words.extend(["--profile".to_owned(), "*".to_owned()]);
-        read_project(words, own_settings.unwrap_or_default())
+        describe(words, (Path::new("/dev/null"), true), input)
     }
 
-    /// Returns the project as the commands of [`Self::command_line`] see it.
-    pub(super) fn merged_project(&self, files: &Files) -> anyhow::Result<Project> {
-        read_project(self.words_for(files), "")
+    /// Describes the project as the commands of [`Self::command_line`] see it on the host with this file.
+    pub(super) fn describe_project(
+        &self,
+        files: &Files,
+        host_file: &Path,
+        has_all_profiles: bool,
+    ) -> anyhow::Result<String> {
+        describe(self.words_for(files), (host_file, has_all_profiles), "")
+    }
+
+    pub(super) fn parse(description: &str) -> anyhow::Result<Project> {
+        Project::parse(description.as_bytes())
+            .context("cannot understand the output of 'docker compose config'")
     }
 
     /// Returns how the user calls Compose for this project, quoted for a shell.
@@ -81,14 +97,14 @@ impl Compose {
 
     fn words_for(&self, files: &Files) -> Vec<String> {
         let mut words = self.words.clone();
-        if matches!(
-            files.source,
-            Source::Flags
-                | Source::Variable {
-                    has_override: false
-                }
-        ) {
-            words.extend(files.all.iter().flat_map(|path| file_flag(path)));
+        let is_named = match files.source {
+            Source::Search => false,
+            Source::Flags => true,
+            Source::Variable { has_override } => !has_override && files.override_path.exists(),
+        };
+        if is_named {
+            let existing = files.all.iter().filter(|path| path.exists());
+            words.extend(existing.flat_map(|path| file_flag(path)));
         }
         words
     }
@@ -98,12 +114,19 @@ fn file_flag(path: &Path) -> [String; 2] {
     ["-f".to_owned(), path.display().to_string()]
 }
 
-fn read_project(mut words: Vec<String>, input: &str) -> anyhow::Result<Project> {
-    words.extend(["config", "--format", "json"].map(str::to_owned));
-    let json = run(&Vec::from_iter(words.iter().map(String::as_str)), input)
-        .context("Compose cannot read the project")?;
-    Project::parse(json.as_bytes())
-        .context("cannot understand the output of 'docker compose config'")
+fn describe(
+    mut words: Vec<String>,
+    (host_file, has_all_profiles): (&Path, bool),
+    input: &str,
+) -> anyhow::Result<String> {
+    if has_all_profiles {
+        words.extend(["--profile", "*"].map(str::to_owned));
+    }
+    let mut command = Command::new(&words[0]);
+    command
+        .args(&words[1..])
+        .args(["config", "--format", "json"]);
+    output(command.env(VARIABLE, host_file), input).context("Compose cannot read the project")
 }
 
 /// Joins words so that a shell reads them as they are.
@@ -112,11 +135,15 @@ pub(super) fn shell_words(words: impl IntoIterator<Item = impl AsRef<str>>) -> S
     Vec::from_iter(words.into_iter().map(|word| quote(word.as_ref()))).join(" ")
 }
 
-/// Runs a program with this input, and returns its output. If it fails, the error is what it has said.
-pub(super) fn run(words: &[&str], input: &str) -> anyhow::Result<String> {
+/// Runs a program, and returns its output. If it fails, the error is what it has said.
+pub(super) fn run(words: &[&str]) -> anyhow::Result<String> {
     let (program, arguments) = words.split_first().context("no program is named")?;
-    let mut child = Command::new(program)
-        .args(arguments)
+    output(Command::new(program).args(arguments), "")
+}
+
+fn output(command: &mut Command, input: &str) -> anyhow::Result<String> {
+    let program = command.get_program().display().to_string();
+    let mut child = command
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -1,5 +1,4 @@
-//! The check of the Compose projects in this host's `compose-projects` setting. Such a project is
-//! called *listed*.
+//! The check of the Compose projects that span hosts. One in the setting `compose-projects` is called *listed*.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +6,7 @@ use std::time::Duration;
 use api::client::Endpoint;
 use api::doctor::Check;
 use api::v1::status::Trouble;
-use docker::compose::{Listing, Placement, Service};
+use docker::compose::{HOST_LABEL, Listing, Placement, Service};
 use report::doctor::finding;
 use report::health::Kind;
 use serde::Deserialize;
@@ -48,24 +47,38 @@ impl ContainerSummary {
     fn service(&self) -> Option<Service> {
         Service::from_labels(self.labels.as_ref()?)
     }
+
+    /// Returns its service, if that has this placement.
+    fn service_placed(&self, setup: &Setup, placement: Placement) -> Option<Service> {
+        let (service, config) = (self.service()?, &setup.config);
+        let daemon = setup.daemon.as_ref();
+        let host = daemon.map_or(&config.mesh.nickname, |daemon| &daemon.status.nickname);
+        let found = config
+            .compose
+            .placement_by(&service, self.labels.as_ref()?, host);
+        (found == placement).then_some(service)
+    }
 }
 
 /// Checks the listed projects. Returns `None` if there is nothing to check. With `asks_all`, it
 /// compares the storage of all hosts.
 pub(super) fn projects(client: &Client, setup: &Setup, asks_all: bool) -> Option<Check> {
     let has_projects_flag = setup.flag("compose-projects").is_some();
-    if setup.config.compose.is_empty() && !has_projects_flag {
+    let containers = ask_docker::<Vec<ContainerSummary>>(setup, "/containers/json?all=1");
+    let mut labels = containers
+        .iter()
+        .flatten()
+        .filter_map(|container| container.labels.as_ref());
+    let has_placed = labels.any(|labels| labels.contains_key(HOST_LABEL));
+    if setup.config.compose.is_empty() && !has_projects_flag && !has_placed {
         return None;
     }
 
     let mut findings = Vec::new();
-    if let Some(containers) = ask_docker::<Vec<ContainerSummary>>(setup, "/containers/json?all=1") {
+    if let Some(containers) = containers {
         findings.extend(idle_projects(&setup.config.compose, &containers));
         findings.extend(stopped_services(setup, &containers));
-        findings.extend(misplaced_stopped_containers(
-            &setup.config.compose,
-            &containers,
-        ));
+        findings.extend(misplaced_stopped_containers(setup, &containers));
     }
     if asks_all && setup.daemon.is_some() {
         let hosts = containers::ask(client).unwrap_or_default();
@@ -131,9 +144,8 @@ fn idle_projects(listing: &Listing, containers: &[ContainerSummary]) -> Vec<Trou
 fn stopped_services(setup: &Setup, containers: &[ContainerSummary]) -> Vec<Trouble> {
     let mut by_service = BTreeMap::<_, Vec<_>>::new();
     for container in containers {
-        if let Some(service) = container.service()
+        if let Some(service) = container.service_placed(setup, Placement::Here)
             && !service.is_one_off
-            && setup.config.compose.placement(&service) == Placement::Here
         {
             by_service
                 .entry((service.project, service.name))
@@ -162,16 +174,12 @@ fn stopped_services(setup: &Setup, containers: &[ContainerSummary]) -> Vec<Troub
 
 /// Reports the stopped containers of services that belong on another host, because a restart policy
 /// can start them again. The daemon itself reports such containers while they run.
-fn misplaced_stopped_containers(
-    listing: &Listing,
-    containers: &[ContainerSummary],
-) -> Vec<Trouble> {
+fn misplaced_stopped_containers(setup: &Setup, containers: &[ContainerSummary]) -> Vec<Trouble> {
     let stopped = containers
         .iter()
         .filter(|container| container.state == "exited");
-    let misplaced = stopped
-        .filter_map(ContainerSummary::service)
-        .filter(|service| listing.placement(service) == Placement::Elsewhere);
+    let misplaced =
+        stopped.filter_map(|container| container.service_placed(setup, Placement::Elsewhere));
     let describe = |Service { project, name, .. }| {
         let evidence = format!(
             "the service {name} of the project {project} is not listed here, but has a stopped container that Docker may start again"

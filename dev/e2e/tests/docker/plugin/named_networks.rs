@@ -4,10 +4,12 @@ use lab::Lab;
 use lab::docker::IMAGE;
 use lab::health_conditions::{wait_over, wait_trouble};
 use lab::host::Answer;
+use lab::namespace::signal;
 use lab::polling::wait_until;
+use rustix::process::Signal;
 use serde_json::Value;
 
-use super::Place;
+use super::{Place, routes};
 
 const QUICK_STOP: [&str; 2] = ["--stop-timeout", "0"];
 
@@ -87,6 +89,8 @@ fn a_name_is_one_isolated_network_and_outlasts_the_host_that_owned_its_subnet() 
         "{status}"
     );
 
+    routes::members_are_reached_as_on_a_bridge([&one, &two]);
+
     // Not even a packet in one direction arrives from elsewhere, also where the host could route it.
     for place in [&one, &two] {
         place.try_create_named("blog", &[]).ok();
@@ -119,13 +123,15 @@ fn a_name_is_one_isolated_network_and_outlasts_the_host_that_owned_its_subnet() 
     assert_eq!(one.wait_agreement("jobs", 2), "10.33.0.0/24");
     wait_trouble(&one.host, "network-rules-differ");
     bad_networks_are_refused_with_a_remedy(&one);
+    a_subnet_outside_the_range_spans_hosts_and_is_isolated(&one, &two);
 
     // The operator's own `docker_gwbridge` lets the containers of all networks talk.
-    one.engine
-        .remove_each(&["db", "near", "blogger", "first", "second"]);
+    one.engine.remove_each(&["db", "near", "blogger", "first"]);
     one.engine.docker(&["network", "rm", "docker_gwbridge"]);
     one.engine.docker(&["network", "create", "docker_gwbridge"]);
     wait_trouble(&one.host, "networks-not-isolated");
+
+    a_host_that_has_just_died_holds_up_no_new_network(&one, &two);
 
     // Without the first host, the second starts containers on a network that it has never used, and on a new one.
     one.host.weft(&["stop"]).ok();
@@ -149,11 +155,69 @@ fn a_name_is_one_isolated_network_and_outlasts_the_host_that_owned_its_subnet() 
     two.engine.remove_each(&["app", "far"]);
 }
 
+fn a_host_that_has_just_died_holds_up_no_new_network(dead: &Place, living: &Place) {
+    let daemon = dead.host.daemon_pid().expect("it runs");
+    signal(daemon, Signal::STOP);
+    // This name tries 10.36.44.0/22 first, which the other host owns.
+    living.try_create_named("sudden", &[]).ok();
+    let run = ["run", "--rm", "--net", "sudden", IMAGE, "echo"];
+    let started = living.engine.at(&living.engine.url(), &run);
+    signal(daemon, Signal::CONT);
+
+    started.ok();
+    assert_ne!(living.wait_agreement("sudden", 1), "10.36.44.0/22");
+}
+
+fn a_subnet_outside_the_range_spans_hosts_and_is_isolated(one: &Place, two: &Place) {
+    let options = ["--subnet", "172.28.0.0/16", "--gateway", "172.28.0.1"];
+    for place in [one, two] {
+        place.try_create_named("private", &options).ok();
+    }
+    // Docker gives a new bridge no subnet that such a route overlaps.
+    let reserved = || {
+        one.host
+            .namespace
+            .ip(&["route", "show", "scope", "link", "172.28.0.0/16"])
+    };
+    wait_until("a route to the subnet", || !reserved().is_empty());
+    let fixed = "172.28.0.200";
+    one.start(
+        "resolver",
+        "private",
+        &["--stop-timeout", "0", "--ip", fixed],
+    );
+    let client = two.start("client", "private", &QUICK_STOP);
+    assert!(client.starts_with("172.28."), "{client}");
+    two.engine.wait_ping("client", "resolver");
+
+    let second = [
+        "run", "--rm", "--net", "private", "--ip", fixed, IMAGE, "echo",
+    ];
+    let refused = two.engine.at(&two.engine.url(), &second);
+    assert!(
+        refused.err.contains("172.28.0.200/16 is owned by"),
+        "{refused:?}"
+    );
+
+    let before = one.echoes_received("resolver");
+    for (place, container) in [(one, "db"), (one, "near"), (two, "app")] {
+        place.try_ping(container, fixed);
+    }
+    assert_eq!(one.echoes_received("resolver"), before);
+
+    for (place, container) in [(one, "resolver"), (two, "client")] {
+        place.engine.remove_each(&[container]);
+        place.engine.docker(&["network", "rm", "private"]);
+    }
+    wait_until("the subnet to be free", || reserved().is_empty());
+}
+
 fn bad_networks_are_refused_with_a_remedy(place: &Place) {
     for (subnet, remedy) in [
         ("10.32.0.0/24", "a container outside the network"),
         ("10.33.0.0/24", "the network jobs has the subnet"),
-        ("192.168.9.0/24", "must be a part of Weft's range"),
+        ("10.0.0.0/8", "which Weft needs for its other networks"),
+        ("192.168.77.0/24", "overlaps this host's route to"),
         (
             "10.40.253.0/24",
             "overlaps 10.40.252.0/22 of the network shop",
@@ -171,9 +235,8 @@ fn bad_networks_are_refused_with_a_remedy(place: &Place) {
     place
         .try_create_named("tiny", &["--subnet", "10.33.2.0/30"])
         .ok();
-    for name in ["first", "second"] {
-        place.start(name, "tiny", &QUICK_STOP);
-    }
+    // The host takes the other address.
+    place.start("first", "tiny", &QUICK_STOP);
     let refused = docker(&["run", "--rm", "--net", "tiny", IMAGE, "echo"]);
     assert!(refused.err.contains("larger --subnet"), "{refused:?}");
 }

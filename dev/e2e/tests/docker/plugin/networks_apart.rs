@@ -11,7 +11,7 @@ use lab::polling::wait_until;
 use lab::testbed::Cable;
 use lab::traffic::{Listener, assert_heard_once, assert_no_pings, wait_ping};
 
-use super::Place;
+use super::{Place, routes};
 use crate::addresses::ipv6::PREFIX;
 
 const QUICK_STOP: [&str; 2] = ["--stop-timeout", "0"];
@@ -20,14 +20,14 @@ const CONTESTED: [&str; 2] = ["--subnet", "10.33.0.0/24"];
 
 impl Place {
     /// Returns the namespace of a container, which ends with it.
-    fn namespace_of(&self, container: &str) -> Namespace {
+    pub(super) fn namespace_of(&self, container: &str) -> Namespace {
         let pid = self
             .engine
             .docker(&["inspect", "-f", "{{.State.Pid}}", container]);
         Namespace::of_process(&pid)
     }
 
-    fn refusal_of(&self, arguments: &[&str]) -> String {
+    pub(super) fn refusal_of(&self, arguments: &[&str]) -> String {
         let answer = self.engine.at(&self.engine.url(), arguments);
         assert_ne!(answer.code, 0, "{answer:?}");
         answer.err
@@ -105,6 +105,8 @@ fn the_parts_of_a_network_join_when_their_hosts_meet_and_nothing_else_does() {
         assert!(refused.contains("has the MAC address"), "{refused}");
     }
 
+    routes::members_are_reached_as_on_a_bridge([&one, &two]);
+    routes::the_first_network_has_the_route_and_options_apply(&one);
     the_shared_network_is_apart(&lab, [&one, &two], &shared.namespace);
     a_network_that_is_created_again_keeps_its_subnet([&one, &two], [&db, &app]);
     a_reset_leaves_no_name_that_leads_to_another_container(&one, &cables[1]);

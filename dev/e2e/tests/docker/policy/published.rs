@@ -2,14 +2,15 @@
 
 use std::net::{TcpListener, UdpSocket};
 
-use lab::docker::IMAGE;
+use lab::Lab;
+use lab::docker::{Engine, IMAGE};
 use lab::host::Host;
 use lab::polling::{wait_for, wait_until};
 use serde_json::json;
 
 use super::{HTTPD, Place, serves};
 use crate::endpoints::api::{call, in_sandbox};
-use crate::policy::containers::site::is_allowed;
+use crate::policy::containers::site::{Outside, is_allowed};
 
 #[test]
 #[ignore = "needs root and Docker"]
@@ -21,6 +22,41 @@ fn large_ranges_are_published_and_neighbours_reach_the_ports_that_their_rules_na
         check_large_ranges(&place, is_proxied);
     }
     check_permanent_refusals(&place);
+}
+
+/// Docker 29 asks a driver neither to withdraw nor to publish the ports of an endpoint that it has restored.
+#[test]
+#[ignore = "needs root, Docker and Compose"]
+fn ports_follow_the_gateway_after_a_live_restore() {
+    let Some(lab) = Lab::plain() else { return };
+    let host = lab.host("a");
+    let outside = Outside::new(&lab, &[&host]);
+    let engine = Engine::start_with(&host, &["--bip=172.21.218.1/24", "--live-restore"]);
+    let mut place = Place::of(lab, host, outside, engine);
+    for network in [
+        "-o weft.ingress=any --subnet 10.44.1.0/24 first",
+        "-o weft.ingress=any --subnet 10.44.2.0/24 second",
+        "--subnet 10.44.3.0/24 without-rules",
+    ] {
+        place.create_network(network).ok();
+    }
+    let networks = "--network first --network second --network without-rules";
+    let run = format!("docker run -d --name web {networks} -p 8080:80 {IMAGE} {HTTPD}");
+    place.host.shell(&run).ok();
+
+    place.engine.stop();
+    place.engine.start_again();
+    let address = format!("{}:8080", place.host.address(0));
+    for network in ["first", "second"] {
+        let disconnect = ["network", "disconnect", network, "web"];
+        place.engine.docker(&disconnect);
+        wait_until(&format!("the port without {network}"), || {
+            serves(&place.outside.host.namespace, &address, &[])
+        });
+    }
+
+    // The driver's socket ends with the daemon.
+    place.engine.remove_containers();
 }
 
 /// Docker creates its gateway network for the first container without rules.

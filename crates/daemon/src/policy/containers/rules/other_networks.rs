@@ -120,7 +120,7 @@ impl ContainerRules {
 }
 
 /// Returns whether two different interfaces belong to the same container.
-fn are_siblings(one: &Interface, other: &Interface) -> bool {
+pub(super) fn are_siblings(one: &Interface, other: &Interface) -> bool {
     let shares_namespace =
         one.member.netns_id.is_some() && one.member.netns_id == other.member.netns_id;
     let shares_sandbox = one.sandbox.is_some() && one.sandbox == other.sandbox;

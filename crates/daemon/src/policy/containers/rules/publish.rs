@@ -4,7 +4,9 @@ use api::v1::endpoint::PublishedPort as Requested;
 use host::EndpointId;
 use linux::socket::host_ports::Reservation;
 
+use super::other_networks::are_siblings;
 use super::{ContainerRules, Refusal};
+use crate::endpoint::Handover;
 use crate::policy::containers::ports::{self, PortError};
 use crate::policy::enforcer::Enforcer;
 
@@ -32,6 +34,31 @@ impl Enforcer<ContainerRules> {
         // The check for other networks is skipped. Docker withdraws the ports when it connects the container to a
         // second network, and it cannot undo that step if the withdrawal is refused.
         self.replace_interface(port, record, Some(reservations), |_| Ok(()))
+    }
+
+    /// Withdraws the ports of an interface that leaves its container. Returns them if one other interface must now
+    /// have the container's default route.
+    pub(in crate::policy::containers) fn leave(
+        &mut self,
+        port: &str,
+    ) -> Result<Option<Handover>, Refusal> {
+        let interfaces = &self.source.interfaces;
+        let leaving = interfaces.get(port);
+        let Some(leaving) = leaving.filter(|leaving| !leaving.record.ports.is_empty()) else {
+            return Ok(None);
+        };
+
+        let routed = interfaces
+            .iter()
+            .filter(|(_, other)| other.record.has_default_route && are_siblings(leaving, other));
+        let handover = match Vec::from_iter(routed).as_slice() {
+            [(successor, _)] => Some(Handover {
+                successor: (*successor).clone(),
+                ports: leaving.record.ports.clone(),
+            }),
+            _ => None,
+        };
+        self.publish(port, &[]).map(|()| handover)
     }
 }
 
