@@ -6,6 +6,7 @@ pub mod peer_name;
 pub mod proc;
 pub(crate) mod program;
 pub mod resolved;
+pub mod scheduling;
 pub mod sysctl;
 pub mod systemd;
 pub mod uts;

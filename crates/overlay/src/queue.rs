@@ -11,4 +11,5 @@
 mod codel;
 pub mod flow_queue;
 pub mod inbox;
+pub mod patience;
 mod pool;

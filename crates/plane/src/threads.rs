@@ -16,8 +16,11 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
+use linux::system::scheduling;
 use overlay::forward::SleeveDecoder;
+use overlay::frame::counters::Counters;
 use overlay::frame::receive::{ReceiveContext, ReceivePath};
+use overlay::queue::patience::Patience;
 use wg::engine::InputReceiver;
 
 use crate::clock;
@@ -191,6 +194,10 @@ fn work(
         poller.add_sweep(SWEEP_EVERY)?;
     }
 
+    let ports = captures.iter().chain(receives.iter().map(|(port, _)| port));
+    let counters = Vec::from_iter(ports.map(|port| Arc::clone(&port.counters)));
+    let mut patience = scheduling::is_ordinary().then(Patience::default);
+
     let mut capture = captures.map(|port| Capture::new(shared, port));
     let mut receive = match (receives, sockets.as_deref()) {
         (Some((port, queue)), Some(sockets)) => {
@@ -199,7 +206,10 @@ fn work(
         _ => None,
     };
     while !shared.is_stopped() {
-        run_turns(shared, &poller, capture.as_mut(), receive.as_mut())?;
+        let wait = run_turns(shared, &poller, capture.as_mut(), receive.as_mut())?;
+        if wait == Wait::UntilReady {
+            handle_wake(&mut patience, clock::now() - shared.started, &counters);
+        }
     }
 
     // A handover preserves the packets in the kernel's queues, but not those in this thread's queues.
@@ -213,14 +223,29 @@ fn work(
     Ok(())
 }
 
+/// Changes the thread's scheduling as its [`Patience`] says, and gives that up if the kernel refuses.
+fn handle_wake(patience: &mut Option<Patience>, now: Duration, counters: &[Arc<Counters>]) {
+    let handled =
+        |own: &Arc<Counters>| own.frames_in.load(Relaxed) + own.frames_injected.load(Relaxed);
+    let frames = || counters.iter().map(handled).sum();
+    if let Some(is_patient) = patience
+        .as_mut()
+        .and_then(|own| own.handle_wake(now, frames))
+        && let Err(error) = scheduling::set_batch(is_patient)
+    {
+        tracing::warn!(%error, "cannot change the scheduling of a packet thread, so small packets may cost more");
+        *patience = None;
+    }
+}
+
 /// Runs one batch in each direction (receive, transmit) that has work, and then polls. The poll blocks if no work is
-/// left.
+/// left. Returns whether it could.
 fn run_turns(
     shared: &Shared,
     poller: &Poller,
     mut capture: Option<&mut Capture<'_>>,
     mut receive: Option<&mut Receive<'_>>,
-) -> io::Result<()> {
+) -> io::Result<Wait> {
     let mut is_receiving = false;
     if let Some(receive) = &mut receive
         && receive.has_work()
@@ -242,7 +267,7 @@ fn run_turns(
         if is_sending && receive.is_none() {
             // The TAP is this thread's only source, and reading it costs no more than a poll.
             capture.set_readable();
-            return Ok(());
+            return Ok(Wait::Never);
         }
     }
 
@@ -264,7 +289,7 @@ fn run_turns(
         }
         Source::Sweep => sweep(shared),
     })?;
-    Ok(())
+    Ok(wait)
 }
 
 /// Removes expired addresses from the MAC table.
