@@ -245,27 +245,15 @@ impl Access {
     }
 
     async fn add_client(&self, clients: &mut Clients, new: NewClient) -> anyhow::Result<()> {
-        let (name, networks, is_first) = (
-            new.name.clone(),
-            new.networks.clone(),
-            clients.port.is_none(),
-        );
+        let (networks, is_first) = (new.networks.clone(), clients.port.is_none());
         let parts = hub::parts(&networks, &self.endpoints.networks().all());
         let port = clients.add(
             new,
             parts.iter().map(|(_, subnet)| subnet.to_string()).collect(),
         )?;
-        let dns = self.dns()?;
+        self.dns()?;
         for network in networks {
             self.check_network(&network)?;
-            let suffix = names::Network::suffix(&network);
-            let full = Hostname::parse(&format!("{name}.{suffix}.{}", dns.domain()))?;
-            let namesakes = dns.serving(vec![full]).await.unwrap_or_default();
-            ensure!(
-                namesakes.iter().all(BTreeMap::is_empty),
-                "a container on {} is called {name}, and rules would not tell the two apart: choose another name",
-                printable(&network)
-            );
         }
         if is_first && let Err(error) = hub::bind(port) {
             bail!("{error}; give another port with --endpoint HOST:PORT");

@@ -32,7 +32,7 @@ pub use published::{
     PUBLISHED_RANGES_MAX, PublishedPort, Publisher, check_published, merge_published,
     render_published,
 };
-pub use rule::{LOOKUP, Pattern, Rule, Span, peer_for_name, qualify_rules};
+pub use rule::{CLIENT_MARK, LOOKUP, Pattern, Rule, Span, peer_for_name, qualify_rules};
 pub use verdict::{Other, Outcome, Verdict, parse_port, shared_ports};
 
 #[cfg(test)]

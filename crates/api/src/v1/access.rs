@@ -56,7 +56,7 @@ pub enum Change {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewClient {
-    /// Its name in rules and flows.
+    /// Its name, which rules and flows write as `client/NAME`.
     pub name: String,
     /// The names of the networks that it reaches.
     pub networks: Vec<String>,
@@ -70,7 +70,7 @@ pub struct NewClient {
 /// A WireGuard client of the host.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Client {
-    /// Its name in rules and flows.
+    /// Its name, which rules and flows write as `client/NAME`.
     pub name: String,
     /// The names of the networks that it reaches.
     pub networks: Vec<String>,

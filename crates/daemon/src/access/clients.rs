@@ -13,8 +13,8 @@ const DEFAULT_PORT: u16 = 51820;
 /// The last bytes of the clients' addresses in the tunnel. They are also routing tables, of which Linux reserves those from 253.
 const NUMBERS: std::ops::RangeInclusive<u8> = 2..=251;
 const NETWORKS_MAX: usize = 16;
-const NAME_BYTES_MAX: usize = 63;
-const RESERVED_NAMES: [&str; 4] = ["any", "none", "internet", "multicast"];
+/// The name must fit a DNS label behind its mark.
+const NAME_BYTES_MAX: usize = 63 - policy::containers::CLIENT_MARK.len();
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Clients {
@@ -52,10 +52,6 @@ impl Clients {
                 && name.len() <= NAME_BYTES_MAX,
             "invalid name {}: use up to {NAME_BYTES_MAX} lower-case letters, digits and hyphens, beginning with a letter",
             printable(&name)
-        );
-        ensure!(
-            !RESERVED_NAMES.contains(&name.as_str()),
-            "{name} has another meaning in rules: choose another name"
         );
         ensure!(
             !self.by_name.contains_key(&name),
@@ -148,7 +144,6 @@ mod tests {
             (client("carl", 3, Some(501)), "use port 500"),
             (client("carl.shop", 3, None), "invalid name"),
             (client("443", 3, None), "invalid name"),
-            (client("any", 3, None), "another meaning"),
             (client("carl", 0, None), "invalid public key"),
         ] {
             let error = clients

@@ -16,6 +16,7 @@ use linux::socket::udp::UdpError;
 use names::answer::Scope;
 use names::networks::Network;
 use platform::{clock, task};
+use policy::containers::CLIENT_MARK;
 use serde::{Deserialize, Serialize};
 use wg::embedded::Interface;
 use wire::{Cidr, Ipv4Cidr};
@@ -376,8 +377,12 @@ impl Hub {
 
         let mut target = self.target(name, member)?;
         let domain = self.dns.domain();
-        let full =
-            |(network, _): &Part| format!("{name}.{}.{domain}", names::Network::suffix(network));
+        let full = |(network, _): &Part| {
+            format!(
+                "{CLIENT_MARK}{name}.{}.{domain}",
+                names::Network::suffix(network)
+            )
+        };
         // Rules match these names, but DNS does not answer them, so a client never gets the connections of a container.
         target.names = Some(OwnNames {
             hostnames: networks.iter().map(full).collect(),

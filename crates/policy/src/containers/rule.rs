@@ -191,6 +191,9 @@ pub fn qualify_rules(rules: &str, project: &str, domain: &str, keeps_short: bool
     qualified.join(" ")
 }
 
+/// What the name of a WireGuard client begins with in rules and flows. No container's name has a slash, so neither gets the other's rules.
+pub const CLIENT_MARK: &str = "client/";
+
 fn parse_peer(text: &str, direction: Direction, domain: Option<&str>) -> Result<Peer, String> {
     match text {
         "any" => return Ok(Peer::Any),
@@ -207,17 +210,19 @@ fn parse_peer(text: &str, direction: Direction, domain: Option<&str>) -> Result<
     {
         return parse_ipv4_block(text);
     }
-    if text.contains('/') {
+    let client = text.strip_prefix(CLIENT_MARK);
+    if client.unwrap_or(text).contains('/') {
         return Err("write PEER or PEER:PORT[/udp], such as db:5432".to_owned());
     }
 
     let name = text.trim_suffix('.');
     let bare = name.trim_prefix("*.");
+    let labels = bare.trim_prefix(CLIENT_MARK);
     let is_label_byte = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
     let is_label = |label: &str| {
         (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(is_label_byte)
     };
-    if name.len() > NAME_BYTES_MAX || !bare.split('.').all(is_label) {
+    if name.len() > NAME_BYTES_MAX || !labels.split('.').all(is_label) {
         return Err(
             "a name has only letters, digits, - and _ between its dots, and may begin with *."
                 .to_owned(),
@@ -238,11 +243,13 @@ fn parse_peer(text: &str, direction: Direction, domain: Option<&str>) -> Result<
     let has_wildcard = bare != name;
     match (has_dot, has_wildcard, direction) {
         (false, false, _) => Ok(Peer::Name(Pattern(format!("{name}.{domain}")))),
-        (true, _, Direction::Egress) => Ok(Peer::Domain(Pattern(name.to_owned()))),
+        (true, _, Direction::Egress) if client.is_none() => {
+            Ok(Peer::Domain(Pattern(name.to_owned())))
+        }
         (false, true, _) => Err(format!(
             "a wildcard needs two labels behind it; for containers write {name}.{domain}"
         )),
-        (true, _, Direction::Ingress) => Err(format!(
+        (true, ..) => Err(format!(
             "outside names work only for egress; for a container write {name}.{domain}"
         )),
     }

@@ -45,7 +45,11 @@ fn a_wireguard_client_reaches_the_containers_of_its_networks_and_nothing_else() 
     let web = stage.serve(1, "blue", "shop");
     let near = stage.serve(0, "near", "shop");
     let secret = stage.serve(1, "secret", "other");
-    let db = stage.serve(1, "db", "name=shop,driver-opt=weft.ingress=anna:7000");
+    let db = stage.serve(
+        1,
+        "db",
+        "name=shop,driver-opt=weft.ingress=client/anna:7000",
+    );
 
     let file = stage
         .on(
@@ -76,6 +80,7 @@ fn a_wireguard_client_reaches_the_containers_of_its_networks_and_nothing_else() 
     check_others_are_out_of_reach(&stage, &anna, &web, &own);
     check_reports(&stage, &own);
     check_refusals(&stage);
+    check_namesake(&stage, &web, &db);
 
     let unplug = "ip -o link show master weave | grep client:anna | cut -d' ' -f2 | cut -d@ -f1 | xargs ip link delete";
     let stream = anna.connect(&db);
@@ -225,7 +230,7 @@ fn check_reports(stage: &Stage, own: &str) {
         ("client list", own),
         ("status --wide", "LAST HANDSHAKE"),
         ("status --wide", "Exposed networks: shop"),
-        ("flows", "anna.shop"),
+        ("flows", "client/anna.shop"),
         ("explain anna db.shop --port 7000", "its last handshake was"),
         ("explain anna db.shop --port 7000 && echo passed", "passed"),
         ("explain ben blue.shop --port 7000 && echo passed", "passed"),
@@ -261,10 +266,26 @@ fn check_reports(stage: &Stage, own: &str) {
     assert_eq!(rules.lines().find(is_shared), None);
 }
 
+/// A container that has a client's name does not get its rules.
+fn check_namesake(stage: &Stage, web: &Server, db: &Server) {
+    let namesake = stage.serve(1, "anna", "name=shop");
+    let reaches =
+        |server: &Server| connect(&namesake.netns, &format!("{}:{PORT}", server.address)).is_some();
+    wait_until("it to be connected", || reaches(web));
+    wait_for("its name", || {
+        let explained = stage.on(1, "weft explain anna.shop db.shop --port 7000");
+        explained
+            .out
+            .contains("STOP     policy")
+            .ok_or(format!("{explained:?}"))
+    });
+    assert!(!reaches(db));
+    stage.on(1, "docker rm -f anna").ok();
+}
+
 fn check_refusals(stage: &Stage) {
     for (command, words) in [
         ("add carl --network sho", "did you mean shop?"),
-        ("add db --network shop", "a container on shop is called db"),
         (
             "add carl --network shop --public-key abc",
             "invalid public key",

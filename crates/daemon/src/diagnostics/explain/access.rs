@@ -19,7 +19,9 @@ const CONTAINERS_MAX: usize = 4;
 impl Inquiry<'_> {
     /// Returns the WireGuard client that a word names. A container of the same name comes first.
     pub(super) fn client(&self, word: &str) -> Option<&Client> {
-        let name = word.trim_prefix(host::CLIENT_PREFIX);
+        let name = word
+            .trim_prefix(host::CLIENT_PREFIX)
+            .trim_prefix(policy::containers::CLIENT_MARK);
         self.access
             .clients
             .iter()

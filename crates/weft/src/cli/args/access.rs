@@ -47,7 +47,7 @@ pub(crate) struct ClientArgs {
     /// What to do.
     #[arg(value_enum)]
     pub(crate) action: ClientAction,
-    /// The client's name in rules and flows.
+    /// The client's name. Rules and flows call it client/NAME.
     pub(crate) name: Option<String>,
     /// A named network that it reaches; can be repeated.
     #[arg(long, value_name = "NETWORK")]
