@@ -68,7 +68,7 @@ fn apply(guest: &Guest, suggestion: &str) {
 /// Reads the lines of `--follow --json` up to the one with this total, and returns the sum of their new connections.
 fn shipped(mut follower: std::process::Child, total: u64) -> u64 {
     let (mut sum, output) = (0, follower.stdout.take().expect("it is piped"));
-    for line in BufReader::new(output).lines().take(20) {
+    for line in BufReader::new(output).lines() {
         let update: serde_json::Value = serde_json::from_str(&line.expect("a line")).expect("JSON");
         sum += update["new_connections"].as_u64().expect("a number");
         if update["connections"] == total {
