@@ -14,6 +14,7 @@
 #include "kernel.h"
 #include "path_mtu.h"
 #include "reverse_path.h"
+#include "scope.h"
 #include "settings.h"
 #include "standby.h"
 #include "tunnel_key.h"
@@ -127,6 +128,7 @@ struct mac_entry {
 struct bypass_lease {
 	u64 until;
 	u64 bridge; /* the bridge's own MAC, which is on no port, whoever claims it */
+	struct scope scope;
 };
 
 /* Reports a MAC learned at another peer. `was_at` is its previous peer, or 0. */
@@ -523,10 +525,14 @@ INLINE void sample_port(u32 port)
 		ring_output(&busy_ports, &port, sizeof(port), 0);
 }
 
-INLINE int is_leased(const struct ethernet *ethernet, u32 port, u64 time)
+/* Returns the scope of a port's lease, if it has one for frames with these MACs. */
+INLINE const struct scope *leased_scope(const struct ethernet *ethernet, u32 port, u64 time)
 {
 	struct bypass_lease *lease = lookup(&leases, &port);
-	return lease && time < lease->until && load_u48(ethernet->destination) != lease->bridge;
+	if (!lease || time >= lease->until || load_u48(ethernet->destination) == lease->bridge)
+		return 0;
+	/* The bridge decides who may send with the MAC of an entrance (docs/internals/access.md#isolation). */
+	return ethernet->source[0] == 0xee && ethernet->source[1] == 0x77 ? 0 : &lease->scope;
 }
 
 /* Returns the peer to which the bridge sent such a frame from this port within the last second, or else 0. */
@@ -541,7 +547,7 @@ INLINE u64 bypass_peer(const struct settings *our, const struct ethernet *ethern
 	if (!from || from->port != port || has_elapsed(from->bridged, time, REFRESH) ||
 	    has_elapsed(to->bridged, time, REFRESH))
 		return 0;
-	return is_leased(ethernet, port, time) ? to->peer : 0;
+	return to->peer;
 }
 
 /* Bridge bypass: handles a frame as it leaves a container's veth. */
@@ -562,11 +568,14 @@ int weft_shortcut(struct __sk_buff *skb)
 	if (__builtin_expect(!flow_matches(flow, &header, port), 0)) {
 		time = now();
 		u64 peer = bypass_peer(our, &header.ethernet, port, time);
-		if (!peer)
+		const struct scope *scope = peer ? leased_scope(&header.ethernet, port, time) : 0;
+		if (!scope)
 			return PASS;
-		cache_flow(flow, &header, port, peer);
+		cache_flow(flow, &header, port, peer, scope);
 		sample_port(port);
 	}
+	if (!is_in_scope(skb, &header.ethernet, &flow->scope))
+		return PASS;
 	/* The next hop is never cached: it is removed just before its encryption is. */
 	u64 peer = flow->to;
 	struct kernel_next_hop *hop = lookup(&ways, &peer);
@@ -593,10 +602,11 @@ INLINE int deliver(struct __sk_buff *skb, const struct settings *our, const unio
 	u32 port = to->port;
 	struct flow *flow = flow_slot(&flows_in, skb, header);
 	sample_port(port);
-	if (flow && from && !has_elapsed(to->bridged, time, PORT_LIFE) && is_leased(&header->ethernet, port, time)) {
+	const struct scope *scope = flow && from ? leased_scope(&header->ethernet, port, time) : 0;
+	if (scope && !has_elapsed(to->bridged, time, PORT_LIFE) && is_in_scope(skb, &header->ethernet, scope)) {
 		if (!has_elapsed(from->reminded, time, FDB_REFRESH)) {
 			if (hook == AT_INWARD) {
-				cache_flow(flow, header, id, port);
+				cache_flow(flow, header, id, port, scope);
 				flow->sender = sender;
 			}
 			return redirect_to_container(skb, port);
@@ -731,7 +741,8 @@ int weft_inward(struct __sk_buff *skb)
 	if (neighbour && key.ttl == STALLED_TTL)
 		note_stalled_peer(key.address);
 	struct flow *flow = flow_slot(&flows_in, skb, &header);
-	if (__builtin_expect(neighbour && flow_matches(flow, &header, key.id) && flow->sender == neighbour->peer, 1)) {
+	if (__builtin_expect(neighbour && flow_matches(flow, &header, key.id) && flow->sender == neighbour->peer, 1) &&
+	    is_in_scope(skb, &header.ethernet, &flow->scope)) {
 		count_traffic(&neighbour->in, skb);
 		return redirect_to_container(skb, flow->to);
 	}

@@ -5,6 +5,7 @@
 
 #include "discovery.h"
 #include "kernel.h"
+#include "scope.h"
 #include "values.h"
 
 /* The number of cached flows per CPU and direction. */
@@ -18,6 +19,7 @@ struct flow {
 	u32 from; /* out: the port; in: the tunnel id */
 	u64 to; /* out: the peer; in: the port */
 	u64 sender; /* in: the neighbour that passed the reverse path check */
+	struct scope scope; /* of the port's lease */
 };
 
 MAP(flows_out, PER_CPU_ARRAY, sizeof(u32), sizeof(struct flow), FLOWS);
@@ -56,8 +58,9 @@ INLINE int flow_matches(const struct flow *flow, const union header *header, u32
 	       flow->more_addresses == header->more_addresses && flow->from == from;
 }
 
-INLINE void cache_flow(struct flow *flow, const union header *header, u32 from, u64 to)
+INLINE void cache_flow(struct flow *flow, const union header *header, u32 from, u64 to, const struct scope *scope)
 {
+	flow->scope = *scope;
 	flow->tick = ticks();
 	flow->addresses = header->addresses;
 	flow->more_addresses = header->more_addresses;

@@ -5,6 +5,7 @@ pub mod flow_table;
 pub mod iptables;
 pub mod isolation;
 pub mod keeper;
+pub(crate) mod neutrality;
 pub mod nft;
 pub mod policy_tables;
 pub mod tables;

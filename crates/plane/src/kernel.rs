@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use linux::datapath::fastdp::{
-    BpfEvents, Fastdp, FastdpError, FloodRemainder, ForwardingTables, KernelNextHop, MacMap,
-    NeighbourStats, TapProgress,
+    BpfEvents, BypassState, Fastdp, FastdpError, FloodRemainder, ForwardingTables, KernelNextHop,
+    MacMap, NeighbourStats, TapProgress,
 };
 use linux::datapath::ipsec::Ipsec;
 use linux::socket::inherited;
@@ -340,6 +340,11 @@ impl KernelDatapath {
             )
             .chain(neighbours.map(|neighbour| bad_checksum_message(neighbour)))
             .collect()
+    }
+
+    /// Returns the result of the last check of the bridge bypass.
+    pub(crate) fn bypass_state(&self) -> BypassState {
+        self.state.lock().fastdp.bypass_state()
     }
 
     /// Returns the link to a peer, if it is a neighbour.

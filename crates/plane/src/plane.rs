@@ -24,7 +24,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use arc_swap::ArcSwap;
-use linux::datapath::fastdp::{BpfEvents, FastdpError};
+use linux::datapath::fastdp::{Addressing, BpfEvents, BypassState, FastdpError};
 use linux::datapath::tap::{Tap, TapError};
 use linux::datapath::wireguard::WireguardError;
 use linux::socket::inherited;
@@ -122,6 +122,8 @@ pub struct FastdpConfig {
     pub ipsec_exempt: Option<Vec<Cidr>>,
     /// How long the kernel keeps forwarding to a neighbour whose daemon has ended without a shutdown notice.
     pub restart_grace: Duration,
+    /// The addresses of containers.
+    pub addressing: Addressing,
 }
 
 /// A running data plane. Dropping it ends the threads and removes the TAP.
@@ -568,6 +570,14 @@ impl Plane {
     /// Returns whether the eBPF programs are in use.
     pub fn has_fastdp(&self) -> bool {
         self.shared.kernel.is_some()
+    }
+
+    /// Returns whether the frames of busy containers bypass the bridge, or why not.
+    pub fn bypass_state(&self) -> BypassState {
+        match &self.shared.kernel {
+            Some(kernel) => kernel.bypass_state(),
+            None => Some(Err("the eBPF programs do not run".to_owned())),
+        }
     }
 
     /// Returns the bridge port's name and forwarding method for reports, such as `vethwe-bridge (via ebpf)`.

@@ -14,6 +14,7 @@ use std::fmt::Write;
 
 pub use allocation::ipam;
 use api::report::{Connection, Report, Router, Trouble};
+use api::v1::status::Status;
 use attributes::attributes;
 pub use names::dns;
 pub use network::network;
@@ -87,15 +88,28 @@ fn network_remarks(report: &Report) -> String {
     text
 }
 
-/// Returns what follows [`network`] with `--wide`: a summary without its `Trouble:` lines, and the status page's address.
-pub fn details(summary: &str, status_page: Option<&str>) -> String {
+/// Returns what follows [`network`] with `--wide`: a summary without its `Trouble:` lines, and what only `status` knows.
+pub fn details(summary: &str, status: &Status) -> String {
     let is_trouble = |line: &&str| line.trim_start().starts_with("Trouble: ") || line.is_empty();
     let rest = summary.lines().skip_while(is_trouble);
     let mut text: String = rest.flat_map(|line| [line, "\n"]).collect();
-    if let Some(address) = status_page {
-        line(&mut text, "StatusPage", address);
-    }
+    add_own_lines(&mut text, status);
     text
+}
+
+/// Adds the lines for which Weave Net's report has no data.
+fn add_own_lines(text: &mut String, status: &Status) {
+    if let Some(bypass) = &status.bridge_bypass {
+        let state = if bypass.on {
+            "on"
+        } else {
+            "off ('weft doctor' says why)"
+        };
+        line(text, "BridgeBypass", state);
+    }
+    if let Some(address) = &status.status_page {
+        line(text, "StatusPage", address);
+    }
 }
 
 /// Counts the two kinds of connections in a sparse mesh.

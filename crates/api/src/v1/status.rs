@@ -72,6 +72,9 @@ pub struct Status {
     /// This host's published ports, exposed networks and WireGuard clients.
     #[serde(default, skip_serializing_if = "super::access::Access::is_empty")]
     pub access: super::access::Access,
+    /// Whether the frames of busy containers bypass the bridge. It is absent until the daemon has checked that.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub bridge_bypass: Option<BridgeBypass>,
     /// Whether the last reload or upgrade gave this host another primary passphrase.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub passphrase_replaced: bool,
@@ -81,6 +84,15 @@ pub struct Status {
     /// The state of a change of the passphrase, while any host has a secondary one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub passphrase_change: Option<crate::passphrase::Change>,
+}
+
+/// The state of the bridge bypass.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BridgeBypass {
+    /// Whether the firewall and the bridge allow it for every named network of this host, or else for the shared network.
+    pub on: bool,
+    /// What must see bridged frames, if they do not.
+    pub obstacle: Option<String>,
 }
 
 /// A health condition (docs/reference/conditions.md).

@@ -1,6 +1,7 @@
 //! Data plane start-up: starts what the options and the kernel allow, and gives the node the available tunnel kinds.
 
 use anyhow::Context;
+use linux::datapath::fastdp::Addressing;
 use linux::network::bridge::{GSO_MAX_BYTES, KERNEL_GSO_MAX_BYTES};
 use linux::socket::fd_message::FdMessageReader;
 use overlay::capabilities::{Capabilities, Capability};
@@ -9,18 +10,17 @@ use plane::{Events, Plane, Successor};
 use platform::net::mesh_bind_error;
 use wire::PeerName;
 
-use crate::base::config::{HostOptions, MeshOptions};
+use crate::base::config::{Config, HostOptions, MeshOptions};
 use crate::cluster::encrypted_paths;
 
 /// Starts the data plane. The bridge must already exist.
 pub(crate) fn start(
-    mesh: &MeshOptions,
-    host: &HostOptions,
+    options: &Config,
     name: PeerName,
     node_config: &mut node::Config,
 ) -> anyhow::Result<(Plane, Events)> {
-    let (plane_config, has_vxlan) = config(mesh, host, name, node_config)?;
-    let started = Plane::start(plane_config).map_err(|why| mesh_bind_error(why, mesh.port));
+    let (plane_config, has_vxlan) = config(options, name, node_config)?;
+    let started = Plane::start(plane_config).map_err(|why| mesh_bind_error(why, options.mesh.port));
     let (plane, events) = started.context("starting the data plane (UDP)")?;
 
     node_config.mesh.short_id = plane.short_id();
@@ -30,12 +30,11 @@ pub(crate) fn start(
 
 /// Prepares the data plane from the state that a running daemon handed over.
 pub(crate) fn succeed(
-    mesh: &MeshOptions,
-    host: &HostOptions,
+    options: &Config,
     node_config: &mut node::Config,
     contents: &mut FdMessageReader<'_>,
 ) -> anyhow::Result<(Successor, Events)> {
-    let (plane_config, has_vxlan) = config(mesh, host, node_config.mesh.name, node_config)?;
+    let (plane_config, has_vxlan) = config(options, node_config.mesh.name, node_config)?;
     let (successor, events) = Successor::prepare(plane_config, contents)?;
     offer_fastdp(node_config, successor.plane.has_fastdp() && has_vxlan);
     Ok((successor, events))
@@ -43,11 +42,13 @@ pub(crate) fn succeed(
 
 /// Returns the data plane's configuration, and whether any connection can use VXLAN.
 fn config(
-    mesh: &MeshOptions,
-    host: &HostOptions,
+    options: &Config,
     name: PeerName,
     node_config: &mut node::Config,
 ) -> anyhow::Result<(plane::Config, bool)> {
+    let Config {
+        mesh, host, ipam, ..
+    } = options;
     let ipsec_error = probe_ipsec(mesh, host);
     node_config.has_ipsec = host.fastdp && mesh.password.is_some() && ipsec_error.is_none();
     let has_vxlan =
@@ -63,6 +64,12 @@ fn config(
         has_proxy_arp: host.arp_answers,
         mac_table_size: host.mac_table_size,
         can_tunnel,
+        addressing: Addressing {
+            range: ipam
+                .as_ref()
+                .map(|ipam| ipam.universe.cidr(ipam.universe.base())),
+            prefix: host.families.prefix(),
+        },
         restart_grace: host.restart_grace.unwrap_or(plane::DEFAULT_RESTART_GRACE),
         ipsec_exempt: (node_config.has_ipsec || !can_tunnel).then(|| mesh.trusted_subnets.clone()),
     });

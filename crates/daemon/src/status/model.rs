@@ -52,6 +52,7 @@ pub(crate) struct Status {
     pub(crate) interface: String,
     /// The counters of the data plane.
     pub(crate) datapath: Counters,
+    pub(crate) bypass: linux::datapath::fastdp::BypassState,
     /// All defaults if DNS is off.
     pub(crate) dns: ServerStatus,
     pub(crate) runtimes: RuntimeStatus,
@@ -325,6 +326,7 @@ impl Sources {
             node,
             interface: self.plane.describe_interface(),
             datapath: self.plane.counters(),
+            bypass: self.plane.bypass_state(),
             dns: self.dns.as_ref().map_or_default(Dns::status),
             runtimes: self.runtimes(),
             networks: self.networks.summary().networks,

@@ -64,6 +64,10 @@ pub(crate) fn status(status: &Status) -> v1::Status {
         dns: status.node.names.as_ref().map(|names| dns(status, names)),
         networks: status.networks.clone(),
         access: status.access.clone(),
+        bridge_bypass: status.bypass.clone().map(|state| v1::BridgeBypass {
+            on: state.is_ok(),
+            obstacle: state.err(),
+        }),
         passphrase_replaced: mesh.is_primary_replaced,
         secondary_passphrase: mesh
             .is_swapped

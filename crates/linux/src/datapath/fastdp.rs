@@ -4,6 +4,7 @@
 
 mod bypass;
 mod bypass_check;
+mod bypass_scope;
 mod floods;
 mod hook;
 mod learning;
@@ -36,6 +37,8 @@ use neighbours::Neighbours;
 use object::{Table, failed, take, with_program};
 use values::{NO_SHORT_ID, ReversePath, Settings, key_of, number};
 
+pub use bypass::BypassState;
+pub use bypass_scope::Addressing;
 pub use learning::{BpfEvents, LearnedMac, MacMap, ProxyReply};
 pub use object::FastdpError;
 pub use sizes::MAC_TABLE_SIZES;
@@ -89,6 +92,8 @@ pub struct FastdpSetup<'a> {
     /// If set, the forwarding state that is inherited from the previous daemon is kept only for neighbours whose VXLAN
     /// address is in this range.
     pub keep_only_range: Option<Cidr>,
+    /// The addresses of containers, between which the firewall may allow the bridge bypass.
+    pub addressing: Addressing,
 }
 
 /// The in-kernel VXLAN forwarding of one host. Dropping it removes the VXLAN device, and with it the eBPF programs.
@@ -99,7 +104,7 @@ pub struct Fastdp {
     tap_progress: Arc<TapProgress>,
     hooks: Vec<Hook>,
     /// The thread that manages the bridge bypass. It runs until this is dropped.
-    _shortcuts: BridgeBypass,
+    bypass: BridgeBypass,
     next_hops: Table<u64, KernelNextHop>,
     floods: Floods,
     reverse_paths: Table<u64, ReversePath>,
@@ -205,7 +210,7 @@ impl Fastdp {
             tap_progress: Arc::new(TapProgress::of(&mut ebpf, &tap)?),
             tap,
             hooks: Vec::new(),
-            _shortcuts: BridgeBypass::start(&mut ebpf, &link)?,
+            bypass: BridgeBypass::start(&mut ebpf, &link, setup.addressing)?,
             next_hops: Table::of(&mut ebpf, "ways")?,
             floods: Floods::of(&mut ebpf)?,
             reverse_paths: Table::of(&mut ebpf, "reverse_paths")?,
@@ -308,6 +313,11 @@ impl Fastdp {
              del dev {port} root') and shape traffic on the containers' interfaces instead"
             )
         })
+    }
+
+    /// Returns the result of the last check of the bridge bypass.
+    pub fn bypass_state(&self) -> BypassState {
+        self.bypass.state.lock().clone()
     }
 
     /// Copies the tables and learned MAC addresses of the previous daemon.

@@ -5,7 +5,7 @@ use std::io;
 use wire::PeerName;
 use wire::ethernet::MacAddr;
 
-use crate::datapath::fastdp::{Fastdp, FastdpSetup, prepare_tap};
+use crate::datapath::fastdp::{Addressing, Fastdp, FastdpSetup, prepare_tap};
 use crate::datapath::tap::{Layer, Tap};
 use crate::netlink::{Netlink, VethConfig};
 
@@ -95,6 +95,7 @@ fn try_fastdp() -> Option<String> {
         copies_dscp: false,
         mac_table_size: None,
         keep_only_range: None,
+        addressing: Addressing::default(),
     };
     failure(
         prepare_tap("tap", 1500, crate::network::bridge::GSO_MAX_BYTES)

@@ -12,6 +12,7 @@ use super::table::{Backend, OwnRule, Table, is_plain};
 use super::traffic::{Flow, Opening, Transport, Version};
 use crate::netfilter::tables;
 use crate::netlink;
+use crate::netlink::expression::effect::{Bridged, dnat_target};
 use crate::netlink::expression::{self, Expression, Match, SetElement, Verdict};
 use crate::netlink::nftables::{BaseChain, ListedRule, Nftables, Transaction};
 
@@ -188,6 +189,15 @@ fn add_rule(
 /// is Weft's.
 pub fn interpret_rule(attributes: &[u8]) -> Option<Rule> {
     let listed = ListedRule::parse(attributes)?;
+    // The analysis for the bridge bypass reads the same bytes.
+    let packets = Bridged {
+        bridge: ("weave", 1),
+        subnet: Cidr::MULTICAST_V4,
+        hook: libc::NF_INET_FORWARD,
+    };
+    packets.effect_of(&listed.expressions);
+    dnat_target(&listed.expressions, false);
+
     let mut table = Table::new(Backend::Nftables(String::new()));
     add_rule(&mut table, &listed, &BTreeSet::new(), &mut |_| Ok(None)).ok()?;
     table.chains.0.remove(&listed.chain)?.rules.pop()

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::net::Ipv4Addr;
 
+use parking_lot::Mutex;
 use wire::{Cidr, Ipv4Cidr, Ipv6Prefix};
 
 use super::keeper;
@@ -16,6 +17,9 @@ use crate::netlink::{LinkError, LinkProperty, Netlink, cached_links};
 
 /// Matches the frames that have an [`entrance_mac`].
 const FROM_ENTRANCE: &str = "ether saddr & ff:ff:00:00:00:00 == ee:77:00:00:00:00";
+
+/// See [`undivided_networks`].
+static UNDIVIDED: Mutex<BTreeMap<u32, Ipv4Cidr>> = Mutex::new(BTreeMap::new());
 
 /// What the rules are made from.
 #[derive(Debug, Default)]
@@ -70,6 +74,13 @@ pub fn apply(bridge: &str, mut plan: Plan) -> Result<(), NftError> {
         });
     }
 
+    let mut undivided = plan.by_group();
+    undivided.retain(|_, subnet| {
+        let reach = plan.subnets.get(subnet);
+        reach.is_some_and(|reach| reach.foreign.is_empty())
+    });
+    *UNDIVIDED.lock() = undivided;
+
     let has_subnets = !plan.subnets.is_empty();
     let ports = has_subnets.then(|| plan.render_ports());
     let routes = (has_subnets && plan.may_route).then(|| plan.render_routes(bridge));
@@ -84,6 +95,11 @@ pub fn apply(bridge: &str, mut plan: Plan) -> Result<(), NftError> {
         }
     }
     Ok(())
+}
+
+/// Returns the subnet of each link group whose ports may exchange frames with that whole subnet, as of the last [`apply`].
+pub(crate) fn undivided_networks() -> BTreeMap<u32, Ipv4Cidr> {
+    UNDIVIDED.lock().clone()
 }
 
 /// Returns whether the tables were as declared when they were last loaded or checked.
@@ -111,11 +127,15 @@ const fn group_of(subnet: Ipv4Cidr) -> u32 {
 }
 
 impl Plan {
+    fn by_group(&self) -> BTreeMap<u32, Ipv4Cidr> {
+        BTreeMap::from_iter(self.local.iter().map(|own| (group_of(*own), *own)))
+    }
+
     /// Renders the table that checks the source of each frame from a container, or bridged to one. For a confined port it must
     /// be in the port's network. For any other, it must be in no network in which the port has no address.
     fn render_ports(&self) -> String {
         let mut text = begin_replacement(NETWORK_PORTS.name);
-        let by_group = BTreeMap::from_iter(self.local.iter().map(|own| (group_of(*own), *own)));
+        let by_group = self.by_group();
         for (group, subnet) in &by_group {
             let _ = writeln!(text, "\tchain network_{group:08x} {{");
             if let Some(reach) = self.subnets.get(subnet) {

@@ -21,7 +21,7 @@ pub const FLOWS: Table = Table::new("inet weft_flows", Role::Bridged, &["forward
 /// Confines the ports of containers on named networks.
 pub(crate) const NETWORK_PORTS: Table = Table::new(
     "bridge weft_networks",
-    Role::Frames,
+    Role::Plain,
     &["prerouting", "forward"],
 );
 /// Keeps the host from routing between named networks.
@@ -87,8 +87,6 @@ pub(crate) enum Role {
     Guard,
     /// The table must see bridged packets, so it needs `br_netfilter` and rules out the bridge bypass.
     Bridged,
-    /// The table filters frames in the bridge itself, so it rules out the bridge bypass.
-    Frames,
 }
 
 impl Table {

@@ -14,7 +14,8 @@ use wire::Ipv6Prefix;
 use super::generic::{Bytes, attribute, attributes, find, joined, nest};
 use super::raw::{exchange, send_all};
 
-/// `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE` in `NFNL_SUBSYS_CTNETLINK`.
+/// `IPCTNL_MSG_CT_NEW`, `IPCTNL_MSG_CT_GET` and `IPCTNL_MSG_CT_DELETE` in `NFNL_SUBSYS_CTNETLINK`.
+const CHANGE: u16 = 0x100;
 const GET: u16 = 0x101;
 const DELETE: u16 = 0x102;
 /// `struct nfgenmsg` for IPv4, for IPv6 and for both.
@@ -26,6 +27,7 @@ const ENTRIES_PER_WALK: usize = 2500;
 /// `CTA_*`.
 const TUPLE_ORIGINAL: u16 = 1;
 const TUPLE_REPLY: u16 = 2;
+const STATUS: u16 = 3;
 const ID: u16 = 12;
 const ZONE: u16 = 18;
 const FILTER: u16 = 25;
@@ -124,14 +126,54 @@ pub fn delete_entries_where(should_delete: &dyn Fn(Connection) -> bool) -> io::R
 pub fn delete_entries_by_answer(
     should_delete: &dyn Fn(Connection, bool) -> bool,
 ) -> io::Result<()> {
-    /// `CTA_STATUS`, and its bit `IPS_SEEN_REPLY`.
-    const STATUS: u16 = 3;
+    /// `IPS_SEEN_REPLY`.
     const SEEN_REPLY: u8 = 2;
     delete_listed(HEADER_BOTH, &[], &|entry| {
         let low_byte = find(entry, STATUS).and_then(<[u8]>::last);
         let is_answered = low_byte.is_none_or(|byte| byte & SEEN_REPLY != 0);
         parse(entry).is_some_and(|connection| should_delete(connection, is_answered))
     })
+}
+
+/// Makes conntrack accept the untranslated TCP connections between these addresses again, after it has missed some of their packets.
+/// It would otherwise take all later ones for invalid.
+pub(crate) fn forgive_missed_packets(is_end: &dyn Fn(IpAddr) -> bool) -> io::Result<()> {
+    /// `CTA_PROTOINFO`, `CTA_PROTOINFO_TCP`, and `CTA_PROTOINFO_TCP_FLAGS_*` for both directions.
+    const PROTOCOL_STATE: u16 = 4;
+    const TCP: u16 = 1;
+    const TCP_FLAGS: [u16; 2] = [4, 5];
+    /// `IP_CT_TCP_FLAG_BE_LIBERAL`, which turns off the check of sequence numbers.
+    const LIBERAL: u8 = 8;
+
+    let is_selected = |connection: Connection| {
+        connection.protocol == libc::IPPROTO_TCP as u8
+            && connection.requested.ip() == connection.server
+            && is_end(connection.client)
+            && is_end(connection.server)
+    };
+    // An entry that has seen only the SYN would go on waiting for the handshake.
+    delete_entries_by_answer(&|connection, is_answered| !is_answered && is_selected(connection))?;
+
+    let flags = TCP_FLAGS.map(|direction| attribute(direction, &[LIBERAL; 2]));
+    let change = nest(PROTOCOL_STATE, &[nest(TCP, &flags)]);
+    let is_wanted = |entry: &[u8]| parse(entry).is_some_and(is_selected);
+    request_for_listed((CHANGE, Some(change)), HEADER_BOTH, &[], &is_wanted)
+}
+
+/// Returns the client and the server of each translated connection whose replies go straight to the client's address.
+pub(crate) fn translated_without_masquerade() -> io::Result<BTreeSet<[IpAddr; 2]>> {
+    /// `IPS_SRC_NAT` and `IPS_DST_NAT`.
+    const TRANSLATED: u8 = 0x30;
+
+    let ends = |entry: &[u8]| {
+        let is_translated = find(entry, STATUS)?.last()? & TRANSLATED != 0;
+        let client = source(entry, TUPLE_ORIGINAL)?;
+        let replied_to = address(entry, TUPLE_REPLY, IP_DESTINATION, IPV6_DESTINATION)?;
+        (is_translated && replied_to == client).then_some([client, source(entry, TUPLE_REPLY)?])
+    };
+    let mut found = BTreeSet::new();
+    list(HEADER_BOTH, &[], |_, entry| found.extend(ends(entry)))?;
+    Ok(found)
 }
 
 /// Passes each tracked connection to `each`.
@@ -241,15 +283,26 @@ fn delete_listed(
     filter: &[Bytes],
     should_delete: &dyn Fn(&[u8]) -> bool,
 ) -> io::Result<()> {
+    request_for_listed((DELETE, None), header, filter, should_delete)
+}
+
+/// Lists the entries that pass a filter, and sends a request of this kind, with this attribute, for each selected one.
+fn request_for_listed(
+    (kind, change): (u16, Option<Bytes>),
+    header: [u8; 4],
+    filter: &[Bytes],
+    is_selected: &dyn Fn(&[u8]) -> bool,
+) -> io::Result<()> {
     let mut keys = Vec::new();
     list(header, filter, |header, entry| {
         // A request without a tuple would delete every entry.
-        if should_delete(entry)
+        if is_selected(entry)
             && let Some(tuple) = find(entry, TUPLE_ORIGINAL)
         {
             let others = attributes(entry).filter(|(kind, _)| [ID, ZONE].contains(kind));
             let mut key = Vec::from_iter(others.map(|(kind, value)| attribute(kind, value)));
             key.push(nest(TUPLE_ORIGINAL, &[Bytes::new(tuple.to_vec())]));
+            key.extend(change.clone());
             keys.push(joined(header, &key));
         }
     })?;
@@ -258,7 +311,7 @@ fn delete_listed(
     }
 
     let has_expired = |error: &io::Error| error.kind() == io::ErrorKind::NotFound;
-    send_all((NETLINK_NETFILTER, DELETE), &keys, has_expired)
+    send_all((NETLINK_NETFILTER, kind), &keys, has_expired)
 }
 
 /// Passes the header and the attributes of each entry that passes a filter to `each`.

@@ -1,6 +1,8 @@
 //! The expressions of nftables rules (`linux/netfilter/nf_tables.h`): decodes those that show what a rule does to
 //! packets, and encodes the matches of Weft's rules as `nft` would.
 
+pub(crate) mod effect;
+
 use std::net::{IpAddr, Ipv4Addr, SocketAddrV4};
 use std::time::Duration;
 

@@ -341,6 +341,13 @@ impl Nftables {
         })
     }
 
+    /// Returns the number of the ruleset's version, which every transaction changes.
+    pub(crate) fn generation(&mut self) -> io::Result<u32> {
+        let query = request(GET_GENERATION, NLM_F_ACK, 0, &[]);
+        let mut numbers = self.fetch(&query, |_, all| number(all, GENERATION_ID))?;
+        Ok(numbers.pop().ok_or(io::ErrorKind::InvalidData)?)
+    }
+
     /// Returns the kernel's id of a table, if it exists. The kernel never reuses it within a namespace.
     pub(crate) fn table_handle(&mut self, table: &str) -> io::Result<Option<u64>> {
         let (family, name) = split_name(table)?;
@@ -544,6 +551,7 @@ const NEW_SET: u16 = 9;
 const NEW_ELEMENTS: u16 = 12;
 const GET_ELEMENTS: u16 = 13;
 const DELETE_ELEMENTS: u16 = 14;
+const GET_GENERATION: u16 = 16;
 /// `NFTA_*`. Every kind of message names its table in attribute 1.
 const TABLE: u16 = 1;
 const TABLE_FLAGS: u16 = 2;
@@ -568,6 +576,7 @@ const SET_ID: u16 = 10;
 const SET_GC_INTERVAL: u16 = 12;
 const ELEMENTS_SET: u16 = 2;
 const ELEMENTS_LIST: u16 = 3;
+const GENERATION_ID: u16 = 1;
 /// `NFT_SET_EVAL` and `NFT_SET_TIMEOUT`.
 const SET_DYNAMIC_WITH_TIMEOUTS: u32 = 0x20 | 0x10;
 /// The types by which `nft` prints a set's keys.

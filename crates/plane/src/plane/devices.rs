@@ -150,6 +150,7 @@ pub(super) fn setup<'p>(
         copies_dscp: config.copies_dscp,
         mac_table_size: wanted.mac_table_size,
         keep_only_range: kept_range,
+        addressing: wanted.addressing,
     }
 }
 

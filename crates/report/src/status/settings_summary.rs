@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 
 use api::report::Report;
+use api::v1::status::Status;
 
-use super::{line, network_remarks};
+use super::{add_own_lines, line, network_remarks};
 use crate::ping::duration;
 
 /// The switches that turn a feature on, with its name.
@@ -15,11 +16,7 @@ const SWITCHES: [(&str, &str); 3] = [
 ];
 
 /// Returns the text. `flags` are those of the daemon.
-pub fn gist(
-    report: &Report,
-    flags: &BTreeMap<String, String>,
-    status_page: Option<&str>,
-) -> String {
+pub fn gist(report: &Report, flags: &BTreeMap<String, String>, status: &Status) -> String {
     let mut text = String::new();
     let uptime = report
         .host
@@ -47,9 +44,7 @@ pub fn gist(
             line(&mut text, "IPv6Range", range);
         }
     }
-    if let Some(address) = status_page {
-        line(&mut text, "StatusPage", address);
-    }
+    add_own_lines(&mut text, status);
 
     text += &network_remarks(report);
     text + "\n'weft status --wide' shows all details.\n"

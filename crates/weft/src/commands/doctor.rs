@@ -79,6 +79,7 @@ pub(crate) fn doctor(client: &Client, args: &DoctorArgs) -> Outcome {
     all.extend(next_start::compare(client.program, setup));
     all.extend(network::acknowledged(setup));
     all.push(paths::preferred(setup));
+    all.extend(paths::bridge_bypass(setup));
     all.extend(jumbo_frames::advice(setup));
     all.extend(run_checks(client, setup, args));
     all.extend(host::bridges(setup));

@@ -225,12 +225,11 @@ fn overview(client: &Client, summary: &str, is_wide: bool) -> Option<String> {
     let status: Status = client.get_json("/v1/status").ok()?;
     let network = report::status::network(&status, &hosts);
 
-    let page = status.status_page.as_deref();
     let details = if is_wide {
-        report::status::details(summary, page)
+        report::status::details(summary, &status)
     } else {
         let flags = client.get_json("/v1/settings").unwrap_or_default();
-        report::status::gist(&client.get_json("/report").ok()?, &flags, page)
+        report::status::gist(&client.get_json("/report").ok()?, &flags, &status)
     };
     Some(format!("{network}\n{details}"))
 }

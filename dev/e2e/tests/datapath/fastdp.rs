@@ -97,7 +97,7 @@ fn under_load(a: &Container, b: &Container, deed: impl FnOnce()) {
 }
 
 /// One of the numbers that a host counts.
-fn counter(host: &Host, name: &str) -> u64 {
+pub(crate) fn counter(host: &Host, name: &str) -> u64 {
     let template = format!("{{{{index .Router.CaptureStats \"{name}\"}}}}");
     let said = host.weft(&["report", "-f", &template]).ok();
     said.trim().parse().expect("a number")

@@ -95,7 +95,7 @@ impl Origin for Fresh {
         former_bridge::remove(options, own.name, store)?;
         let bridge = BridgeGuard::new(&options.bridge)?;
         let mut host = Host::new(host_config(config, own.name), Arc::clone(store))?;
-        let (plane, events) = data_plane::start(mesh, options, own.name, &mut node_config)?;
+        let (plane, events) = data_plane::start(config, own.name, &mut node_config)?;
         encrypted_paths::offer(&mut node_config, mesh, &plane, store);
         let (weave_neighbours, former_neighbours) = WeaveNeighbours::open(&options.run_dir);
         node_config.mesh.former_neighbours = former_neighbours;

@@ -94,8 +94,7 @@ impl Origin for Handover<'_> {
 
         let mut node_config = node_config(mesh, name);
         node_config.mesh.former_passphrase = passphrase;
-        let (successor, events) =
-            data_plane::succeed(mesh, host, &mut node_config, &mut self.first)?;
+        let (successor, events) = data_plane::succeed(config, &mut node_config, &mut self.first)?;
         if let Some(offer) = offer {
             encrypted_paths::make(&mut node_config, offer);
         }

@@ -1,23 +1,27 @@
 //! The bridge bypass: frames of the busiest ports skip the bridge (docs/internals/datapath.md, "Shortcuts").
 //!
-//! The eBPF programs report samples of the busy ports. Every second a thread renews a lease that lets those ports
-//! bypass the bridge, as long as the [check](super::bypass_check) finds nothing that must see bridged frames. Without
-//! that thread the leases expire, the BPF links close, and all frames cross the bridge.
+//! The eBPF programs report samples of the busy ports. Twice a second a thread renews a lease that lets those ports
+//! bypass the bridge, as long as the [check](super::bypass_check) finds no interface that must see their frames, and
+//! within the [scope](super::bypass_scope) that the firewall allows. Without that thread the leases expire, the BPF links
+//! close, and all frames cross the bridge.
 
 use std::collections::BTreeMap;
 use std::io::{self, PipeReader, PipeWriter};
 use std::os::fd::{AsFd, OwnedFd};
+use std::sync::Arc;
 use std::time::Duration;
 
 use aya::Ebpf;
 use aya::maps::{MapData, RingBuf};
+use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::bypass_check::{BypassBlocker, BypassCheck};
+use super::bypass_scope::{Addressing, Scope, Scopes};
 use super::hook;
 use super::object::{FastdpError, Table, failed, take, with_program};
 use super::values::{number, uptime};
-use crate::netlink::Link;
+use crate::netlink::{Link, conntrack};
 
 /// The most ports that bypass the bridge, which is the size of the map. Detaching each takes the kernel some
 /// milliseconds.
@@ -26,6 +30,15 @@ const BYPASSED_PORTS_MAX: usize = 32;
 const SAMPLES_MAX: usize = 256;
 /// The interval between two bypass checks.
 const ROUND: Timespec = Timespec {
+    tv_sec: 0,
+    tv_nsec: 500_000_000,
+};
+/// The interval while no port is busy. The first is short, and only lets the VXLAN device join the bridge.
+const IDLE_ROUND: Timespec = Timespec {
+    tv_sec: 10,
+    tv_nsec: 0,
+};
+const FIRST_IDLE_ROUND: Timespec = Timespec {
     tv_sec: 1,
     tv_nsec: 0,
 };
@@ -34,34 +47,49 @@ const LEASE: Duration = Duration::from_secs(2);
 /// A port that has had no sample for this long is idle.
 const IDLE: Duration = Duration::from_secs(60);
 
+/// Whether busy ports bypass the bridge, or why some do not. It is `None` until the first check.
+pub type BypassState = Option<Result<(), String>>;
+
 /// The thread that manages the bridge bypass. It ends when this is dropped.
 pub(super) struct BridgeBypass {
+    pub(super) state: Arc<Mutex<BypassState>>,
     /// Closing this pipe stops the thread.
     _stop: PipeWriter,
 }
 
 impl BridgeBypass {
     /// Starts the thread for the bridge that this VXLAN device is, or will be, a port of.
-    pub(super) fn start(ebpf: &mut Ebpf, port: &Link) -> Result<Self, FastdpError> {
+    pub(super) fn start(
+        ebpf: &mut Ebpf,
+        port: &Link,
+        addressing: Addressing,
+    ) -> Result<Self, FastdpError> {
         let program = with_program(ebpf, "weft_shortcut", |program| {
             program.load()?;
             Ok(program.fd()?.as_fd().try_clone_to_owned()?)
         })?;
         let samples = RingBuf::try_from(take(ebpf, "busy_ports"));
 
+        let state = Arc::default();
         let worker = BypassWorker {
             port: port.index,
             program,
             samples: samples.map_err(|error| failed("busy_ports", error))?,
             leases: Table::of(ebpf, "leases")?,
             bypassed: BTreeMap::new(),
-            logged_reason: None,
+            scopes: Scopes::new(addressing),
+            may_follow_leases: true,
+            state: Arc::clone(&state),
+            logged_obstacle: None,
         };
 
         let (stop_reader, stop_writer) = io::pipe()?;
         let thread = std::thread::Builder::new().name("weft-shortcuts".to_owned());
         thread.spawn(move || worker.run(&stop_reader))?;
-        Ok(Self { _stop: stop_writer })
+        Ok(Self {
+            state,
+            _stop: stop_writer,
+        })
     }
 }
 
@@ -70,11 +98,15 @@ struct BypassWorker {
     port: u32,
     program: OwnedFd,
     samples: RingBuf<MapData>,
-    /// The `struct bypass_lease` of each port: its expiry in milliseconds, and the MAC address of the bridge.
-    leases: Table<u32, [u64; 2]>,
+    /// The `struct bypass_lease` of each port: its expiry in milliseconds, the MAC address of the bridge, and its scope.
+    leases: Table<u32, [u64; 8]>,
     bypassed: BTreeMap<u32, BypassedPort>,
+    scopes: Scopes,
+    /// Whether the leases of a previous daemon may have ended unnoticed.
+    may_follow_leases: bool,
+    state: Arc<Mutex<BypassState>>,
     /// The last logged reason why the bridge bypass is off.
-    logged_reason: Option<String>,
+    logged_obstacle: Option<String>,
 }
 
 /// A container port whose frames bypass the bridge.
@@ -83,73 +115,118 @@ struct BypassedPort {
     _link: OwnedFd,
     /// When the port was last sampled as busy.
     busy_at: Duration,
+    scope: Scope,
 }
 
 impl BypassWorker {
     fn run(mut self, stop_reader: &PipeReader) {
+        let mut idle_round = FIRST_IDLE_ROUND;
         loop {
             if self.bypassed.is_empty() {
-                // With no lease to renew, sleep until there is a sample. An early wakeup only causes a harmless round.
+                // With no lease to renew, a round without a sample only keeps the status current.
                 let fds = [stop_reader.as_fd(), self.samples.as_fd()];
-                let _ = poll(
-                    &mut fds.each_ref().map(|fd| PollFd::new(fd, PollFlags::IN)),
-                    None,
-                );
+                let mut fds = fds.each_ref().map(|fd| PollFd::new(fd, PollFlags::IN));
+                let _ = poll(&mut fds, Some(&idle_round));
+                idle_round = IDLE_ROUND;
             }
 
-            let blocker = self.update().err();
-            let is_final = matches!(blocker, Some(BypassBlocker::OldKernel));
-            let reason = blocker.map(|blocker| blocker.to_string());
-            if let Some(reason) = &reason {
-                self.renew([]);
-                self.bypassed.clear();
-                if self.logged_reason.as_ref() != Some(reason) {
-                    tracing::info!("bridge bypass is off: {reason}");
+            let busy = self.busy_ports();
+            let has_traffic = !busy.is_empty() || !self.bypassed.is_empty();
+            let outcome = self.run_round(busy);
+            let is_final = matches!(outcome, Err(BypassBlocker::OldKernel));
+            let obstacle = match outcome {
+                Ok(()) => self.scopes.obstacle(),
+                Err(blocker) => Some(blocker.to_string()),
+            };
+            if has_traffic && self.logged_obstacle != obstacle {
+                if let Some(obstacle) = &obstacle {
+                    tracing::info!("bridge bypass is off: {obstacle}");
                 }
+                self.logged_obstacle.clone_from(&obstacle);
             }
-            self.logged_reason = reason;
+            *self.state.lock() = Some(obstacle.map_or(Ok(()), Err));
 
-            if is_final
-                || poll(&mut [PollFd::new(stop_reader, PollFlags::IN)], Some(&ROUND)) == Ok(1)
-            {
+            let mut stop = [PollFd::new(stop_reader, PollFlags::IN)];
+            if is_final || poll(&mut stop, Some(&ROUND)) == Ok(1) {
                 return;
             }
         }
     }
 
-    /// Repeats the bypass check, adds busy ports, removes idle ones and renews the leases.
-    fn update(&mut self) -> Result<(), BypassBlocker> {
-        let busy = self.busy_ports();
+    /// Renews or ends each lease.
+    fn run_round(&mut self, busy: Vec<u32>) -> Result<(), BypassBlocker> {
+        let before = Vec::from_iter(self.bypassed.iter().map(|(port, own)| (*port, own.scope)));
+        let outcome = self.update(busy);
+        if outcome.is_err() {
+            self.renew([]);
+            self.bypassed.clear();
+            self.scopes.clear();
+        }
+
+        let has_ended = |(port, scope): &(u32, Scope)| {
+            let own = self.bypassed.get(port);
+            own.is_none_or(|own| own.scope != *scope)
+        };
+        let ended = before.into_iter().filter(has_ended);
+        let mut ended = Vec::from_iter(ended.map(|(_, scope)| scope));
+        if outcome.is_ok() && std::mem::take(&mut self.may_follow_leases) {
+            ended.extend(self.scopes.homes());
+        }
+
+        let is_end = |address| ended.iter().any(|scope| scope.is_home_of(address));
+        if !ended.is_empty()
+            && let Err(error) = conntrack::forgive_missed_packets(&is_end)
+        {
+            tracing::warn!(%error, "conntrack may take the connections that have bypassed the bridge for invalid");
+        }
+        outcome
+    }
+
+    /// Repeats the checks, adds busy ports, removes idle ones and renews the leases.
+    fn update(&mut self, busy: Vec<u32>) -> Result<(), BypassBlocker> {
         let now = uptime();
         let mut check = BypassCheck::run(self.port)?;
+        self.scopes.update(&check.bridge)?;
 
-        self.bypassed
-            .retain(|port, bypassed| now < bypassed.busy_at + IDLE && check.can_bypass(*port));
+        let mut scope_of = |port| self.scopes.of(check.plain_port(port)?.group);
+        let mut ended = Vec::new();
+        for (port, mut own) in std::mem::take(&mut self.bypassed) {
+            match scope_of(port).filter(|_| now < own.busy_at + IDLE) {
+                Some(scope) => {
+                    own.scope = scope;
+                    self.bypassed.insert(port, own);
+                }
+                None => ended.push(own),
+            }
+        }
+
         for port in busy {
             if let Some(bypassed) = self.bypassed.get_mut(&port) {
                 bypassed.busy_at = now;
             } else if self.bypassed.len() < BYPASSED_PORTS_MAX
-                && check.can_bypass(port)
+                && let Some(scope) = scope_of(port)
                 // The port may be gone by now.
                 && let Ok(link) = hook::link_to_ingress(self.program.as_fd(), port)
             {
-                self.bypassed.insert(
-                    port,
-                    BypassedPort {
-                        _link: link,
-                        busy_at: now,
-                    },
-                );
+                let own = BypassedPort {
+                    _link: link,
+                    busy_at: now,
+                    scope,
+                };
+                self.bypassed.insert(port, own);
             }
         }
 
         let expiry_millis = u64::try_from((now + LEASE).as_millis()).unwrap_or(u64::MAX);
-        let leases: BTreeMap<_, _> = self
-            .bypassed
-            .keys()
-            .map(|port| (*port, [expiry_millis, number(check.bridge.0)]))
-            .collect();
-        self.renew(leases);
+        let bridge = check.bridge.mac.map_or(0, |mac| number(mac.0));
+        let lease = |(port, own): (&u32, &BypassedPort)| {
+            let mut lease = [expiry_millis, bridge, 0, 0, 0, 0, 0, 0];
+            lease[2..].copy_from_slice(&own.scope.words());
+            (*port, lease)
+        };
+        self.renew(BTreeMap::from_iter(self.bypassed.iter().map(lease)));
+        // Detaching is slow, so it follows the end of the leases.
+        drop(ended);
         Ok(())
     }
 
@@ -165,7 +242,7 @@ impl BypassWorker {
         ports
     }
 
-    fn renew(&mut self, leases: impl Into<BTreeMap<u32, [u64; 2]>>) {
+    fn renew(&mut self, leases: impl Into<BTreeMap<u32, [u64; 8]>>) {
         if let Err(error) = self.leases.write(leases.into()) {
             tracing::debug!(%error, "leases run out");
         }

@@ -1,14 +1,11 @@
-//! The bypass check: whether anything filters, NATs, shapes or captures bridged frames. If in doubt, it assumes so.
+//! The bypass check: whether an interface filters, shapes or captures bridged frames. If in doubt, it assumes so.
 
 use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
 
 use aya::programs::{SchedClassifier, TcAttachType};
-use wire::ethernet::MacAddr;
 
-use crate::netfilter::tables::{self, Role};
-use crate::netlink::{self, Link, LinkError, LinkKind, Netlink};
+use crate::netlink::{Link, LinkError, LinkKind, Netlink};
 
 /// Why the bridge cannot be bypassed.
 #[derive(Debug, thiserror::Error)]
@@ -30,10 +27,9 @@ pub(super) enum BypassBlocker {
     Unread(#[from] io::Error),
 }
 
-/// A snapshot of a bridge that passed the check: nothing filters, translates, shapes or captures its frames.
+/// A snapshot of a bridge that passed the check: no interface filters, shapes or captures its frames.
 pub(super) struct BypassCheck {
-    /// The bridge's MAC address.
-    pub(super) bridge: MacAddr,
+    pub(super) bridge: Link,
     netlink: Netlink,
     /// The VXLAN device.
     port: Link,
@@ -44,8 +40,6 @@ pub(super) struct BypassCheck {
 impl BypassCheck {
     /// Checks the bridge that the VXLAN device with this index is a port of.
     pub(super) fn run(port: u32) -> Result<Self, BypassBlocker> {
-        check_firewall()?;
-
         let mut netlink = Netlink::open()?;
         let blocked_by = |what: &str| BypassBlocker::Interface(what.to_owned());
         let port = netlink
@@ -55,9 +49,7 @@ impl BypassCheck {
             Some(index) => netlink.link_if_unfiltered(index)?,
             None => None,
         };
-        let bridge = bridge
-            .and_then(|bridge| bridge.mac)
-            .ok_or_else(|| blocked_by("the bridge"))?;
+        let bridge = bridge.ok_or_else(|| blocked_by("the bridge"))?;
 
         let shaped = netlink.links_with_qdisc()?;
         if has_programs_of_others(&port).ok_or(BypassBlocker::OldKernel)?
@@ -73,16 +65,16 @@ impl BypassCheck {
         })
     }
 
-    /// Returns whether an interface is a plain container port of that bridge, and so can be bypassed.
-    pub(super) fn can_bypass(&mut self, index: u32) -> bool {
+    /// Returns an interface if it is a plain container port of that bridge, and so can be bypassed.
+    pub(super) fn plain_port(&mut self, index: u32) -> Option<Link> {
         let link = self.netlink.link_if_unfiltered(index).ok().flatten();
-        link.is_some_and(|link| {
+        link.filter(|link| {
             link.kind == LinkKind::Veth
                 && link.peer_netns_id.is_some()
                 && link.master == self.port.master
                 && link.mtu_bytes == self.port.mtu_bytes
                 && !self.shaped.contains(&index)
-                && has_programs_of_others(&link) == Some(false)
+                && has_programs_of_others(link) == Some(false)
         })
     }
 }
@@ -99,38 +91,4 @@ fn has_programs_of_others(link: &Link) -> Option<bool> {
             .flatten()
             .any(|program| !program.name().starts_with(b"weft_")),
     )
-}
-
-/// Fails if any firewall table may apply to bridged frames.
-fn check_firewall() -> Result<(), BypassBlocker> {
-    let read = |path: String| std::fs::read_to_string(path).unwrap_or_default();
-    let blocked_by = |what: &str| Err(BypassBlocker::Firewall(what.to_owned()));
-    // With `br_netfilter`, bridged packets traverse the rules for routed ones.
-    let is_bridge_nf_call_on =
-        |ip: &&str| read(format!("/proc/sys/net/bridge/bridge-nf-call-{ip}tables")).trim() == "1";
-    let meets_ip_rules = ["ip", "ip6"].iter().any(is_bridge_nf_call_on);
-
-    for table in netlink::tables()? {
-        if tables::find(&table).is_some_and(|own| !matches!(own.role, Role::Bridged | Role::Frames))
-        {
-            continue;
-        }
-        let filters_frames = table.starts_with("bridge ") || table.starts_with("netdev ");
-        if filters_frames || meets_ip_rules {
-            return blocked_by(&format!("table {table}"));
-        }
-    }
-
-    let has_legacy =
-        |ip: &&str| !read(format!("/proc/thread-self/net/{ip}_tables_names")).is_empty();
-    if meets_ip_rules && ["ip", "ip6"].iter().any(has_legacy) {
-        return blocked_by("iptables-legacy");
-    }
-    if meets_ip_rules && netlink::rule_count(tables::HOST.name, "postrouting")? > 0 {
-        return blocked_by("masquerading of exposed subnets");
-    }
-    if Path::new("/sys/module/ebtables").exists() {
-        return blocked_by("ebtables-legacy");
-    }
-    Ok(())
 }

@@ -4,7 +4,8 @@ use std::net::UdpSocket;
 use std::process::Command;
 
 use lab::polling::wait_until;
-use wire::PeerName;
+use linux::netfilter::isolation::{self, Plan, Reach};
+use wire::{Ipv4Cidr, PeerName};
 
 use super::rig::{OUTER_BYTES, Rig, crowd, frame, packet, tables};
 use super::with_rig;
@@ -15,7 +16,7 @@ const TRIES: usize = 200;
 /// Machine 1, in a container. Machines 2 and 66 are behind neighbours; the cache has one place for flows to both.
 struct Container {
     socket: UdpSocket,
-    _space: Space,
+    space: Space,
 }
 
 impl Container {
@@ -34,7 +35,7 @@ impl Container {
              ip neighbour add 10.9.0.66 lladdr 02:00:00:00:00:42 dev ethwe");
         let container = Self {
             socket: space.run(|| UdpSocket::bind("10.9.0.1:9").unwrap()),
-            _space: space,
+            space,
         };
         rig.fastdp.write_tables(tables(0, &crowd(2))).unwrap();
         wait_until("shortcuts are taken", || {
@@ -141,5 +142,75 @@ fn a_new_or_moved_mac_is_learned_from_its_first_frame() {
                 assert_eq!(rig.news.learned_macs().count(), 1, "{machine}");
             }
         }
+    });
+}
+
+/// The name of a counter, and a way to send a frame that it may count.
+type Step<'a> = (&'a str, &'a dyn Fn(&mut Rig));
+
+/// For the container, from machine 2, with this source address.
+fn packet_from(source: [u8; 4]) -> Vec<u8> {
+    let mut frame = ip_frame(2);
+    frame[26..34].copy_from_slice([source, [10, 9, 0, 1]].as_flattened());
+    packet(crowd(2)[0], &frame)
+}
+
+#[test]
+#[ignore = "needs root"]
+fn on_a_named_network_only_frames_within_its_subnet_bypass_the_bridge() {
+    with_container(|rig, container| {
+        let subnet: Ipv4Cidr = "10.9.0.0/26".parse().unwrap();
+        let plan = |foreign: &[&str]| Plan {
+            subnets: [(
+                subnet,
+                Reach {
+                    foreign: foreign.iter().map(|part| part.parse().unwrap()).collect(),
+                    ..Reach::default()
+                },
+            )]
+            .into(),
+            local: [subnet].into(),
+            ..Plan::default()
+        };
+        container.space.sh("ip address add 10.8.0.1/24 dev ethwe");
+        let forger = container
+            .space
+            .run(|| UdpSocket::bind("10.8.0.1:9").unwrap());
+        isolation::confine("one", subnet).unwrap();
+
+        // Returns for each direction whether a frame of the network has bypassed the bridge, and then whether a forged one behind it has.
+        let bypasses = |rig: &mut Rig| {
+            let steps: [Step<'_>; 4] = [
+                ("kernel_shortcuts_in", &|rig| {
+                    rig.cable.send(&packet_from([10, 9, 0, 2]))
+                }),
+                ("kernel_shortcuts_in", &|rig| {
+                    rig.cable.send(&packet_from([10, 9, 0, 66]))
+                }),
+                ("kernel_shortcuts_out", &|_| container.send(2)),
+                ("kernel_shortcuts_out", &|_| {
+                    assert!(forger.send_to(&[0], "10.9.0.2:9").is_ok())
+                }),
+            ];
+            let mut seen = [false; 4];
+            for _ in 0..TRIES {
+                for ((name, send), seen) in steps.iter().zip(&mut seen) {
+                    let before = counter(rig, name);
+                    send(rig);
+                    *seen |= counter(rig, name) > before;
+                }
+                while rig.cable.waiting().is_some() {}
+            }
+            seen
+        };
+
+        isolation::apply("weave", plan(&[])).unwrap();
+        wait_until("the network's frames alone to bypass", || {
+            bypasses(rig) == [true, false, true, false]
+        });
+        isolation::apply("weave", plan(&["10.9.0.32/27"])).unwrap();
+        wait_until("a contested subnet to take the bridge", || {
+            bypasses(rig) == [false; 4]
+        });
     });
 }

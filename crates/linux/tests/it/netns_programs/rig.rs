@@ -8,7 +8,7 @@ use std::io::IoSlice;
 use std::net::{IpAddr, Ipv4Addr};
 
 use linux::datapath::fastdp::{
-    BpfEvents, Fastdp, FastdpSetup, FloodRemainder, ForwardingTables, KernelNextHop,
+    Addressing, BpfEvents, Fastdp, FastdpSetup, FloodRemainder, ForwardingTables, KernelNextHop,
 };
 use linux::datapath::tap::{Layer, Tap};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
@@ -33,6 +33,10 @@ pub const SETUP: FastdpSetup<'_> = FastdpSetup {
     copies_dscp: false,
     mac_table_size: None,
     keep_only_range: None,
+    addressing: Addressing {
+        range: None,
+        prefix: None,
+    },
 };
 
 #[allow(dead_code, reason = "the benchmark needs less than the tests")]

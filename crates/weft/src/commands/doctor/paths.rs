@@ -1,4 +1,4 @@
-//! The check that traffic to each peer takes the preferred tunnel.
+//! The checks that traffic takes the fastest way: the preferred tunnel to each peer, and the bypass of the bridge.
 
 use api::doctor::Check;
 use api::v1::status::{Connection, Trouble};
@@ -34,6 +34,16 @@ pub(super) fn preferred(setup: &Setup) -> Check {
     }
     let findings = established.into_iter().filter_map(fallback).collect();
     check("paths", "no peer is on a fallback tunnel", findings)
+}
+
+/// Says what prevents the bridge bypass. That is no finding, because the operator's rules are meant to apply.
+pub(super) fn bridge_bypass(setup: &Setup) -> Option<Check> {
+    let bypass = setup.daemon.as_ref()?.status.bridge_bypass.as_ref()?;
+    let note = match &bypass.obstacle {
+        Some(obstacle) => format!("the bridge bypass is off: {obstacle}"),
+        None => "the frames of busy containers bypass the bridge".to_owned(),
+    };
+    Some(check("bypass", note, Vec::new()))
 }
 
 /// Returns a finding if the connection uses another kind of tunnel than the preferred one.

@@ -9,10 +9,11 @@ use lab::health_conditions::{wait_over, wait_trouble};
 use lab::namespace::Namespace;
 use lab::polling::wait_until;
 use lab::testbed::Cable;
-use lab::traffic::{Listener, assert_heard_once, assert_no_pings, wait_ping};
+use lab::traffic::{Listener, assert_heard_once, assert_no_pings, transfer, wait_ping};
 
 use super::{Place, routes};
 use crate::addresses::ipv6::PREFIX;
+use crate::datapath::fastdp::counter;
 
 const QUICK_STOP: [&str; 2] = ["--stop-timeout", "0"];
 const MAC: [&str; 2] = ["--mac-address", "02:00:00:00:aa:01"];
@@ -155,6 +156,15 @@ fn the_shared_network_is_apart(lab: &Lab, [one, two]: [&Place; 2], far: &Namespa
     wait_ping(&near.namespace, "10.44.7.7");
     wait_ping(&guest.namespace, "10.32.0.9");
     wait_ping(&guest.namespace, &own.to_string());
+    // From here on the member is busy, and the checks below cover its bypass of the bridge.
+    if lab::require::tcx() {
+        let bypassed = || counter(&one.host, "kernel_shortcuts_in");
+        let before = bypassed();
+        wait_until("frames to bypass Docker's firewall", || {
+            transfer(&guest.namespace, &member, &own.to_string(), 2_000_000);
+            bypassed() > before
+        });
+    }
 
     let everybody = Ipv4Addr::BROADCAST.into();
     let listen = |namespace| Listener::new(namespace, everybody, own, 5000);
