@@ -30,6 +30,7 @@ mod parity;
 mod publish;
 mod real_hosts;
 mod report;
+mod requests;
 mod soak;
 mod table;
 mod throughput;
@@ -84,6 +85,10 @@ enum Command {
     NamedNetworks(Invocation<named_networks::Options>),
     /// Time to move a Compose service's volume to another host, beside rsync
     Move(Invocation<moving::Options>),
+    /// Requests to Redis, nginx and PostgreSQL between Docker containers on two hosts, beside VXLAN
+    ///
+    /// Includes wireguard-go if WEFT_PEER_WIREGUARD_GO names that.
+    Requests(Invocation<requests::Options>),
     /// Requests through a port of `weft publish`, and its failures in a redeploy and a power cut
     ///
     /// Includes nginx's `stream` proxy over wireguard-go if WEFT_PEER_WIREGUARD_GO names that.
@@ -159,6 +164,7 @@ fn main() -> ExitCode {
         Command::ContainerStart(invocation) => invocation.run(),
         Command::NamedNetworks(invocation) => invocation.run(),
         Command::Move(invocation) => invocation.run(),
+        Command::Requests(invocation) => invocation.run(),
         Command::Publish(invocation) => invocation.run(),
         Command::Attach(invocation) => invocation.run(),
         Command::Ipv6(invocation) => invocation.run(),

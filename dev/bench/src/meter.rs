@@ -24,7 +24,7 @@ use lab::program::in_front_of;
 
 use crate::figures::TICKS_PER_SECOND;
 
-/// The largest weight that version 2 of control groups can express.
+/// The largest weight that version 2 of control groups can express, which is that of `weft.service`.
 pub(crate) const WEIGHT_MAX: u64 = 100;
 
 /// The control groups of one command. The guard removes them.
@@ -186,7 +186,7 @@ fn directories(path: &Path) -> Vec<PathBuf> {
 }
 
 /// Seconds all cores were busy for us: user, nice, system, irq and softirq of the first line.
-fn busy_seconds(stat: &str) -> f64 {
+pub(crate) fn busy_seconds(stat: &str) -> f64 {
     let first = stat.lines().next().unwrap_or_default();
     let ticks: Vec<f64> = first
         .split_whitespace()

@@ -19,7 +19,7 @@ use crate::meter::Meter;
 use crate::table::{Comparison, Table};
 use crate::throughput::typical::{self, Measured, THROUGHPUT};
 use crate::throughput::{peers, under_load};
-use crate::{attach, dns, idle_cost, ipam, machine};
+use crate::{attach, dns, idle_cost, ipam, machine, requests};
 
 const TEMPLATE: &str = include_str!("report/page.md.in");
 const PAGE: &str = "docs/performance.md";
@@ -57,6 +57,8 @@ impl Benchmark for Options {
         setup::FOR_THROUGHPUT,
         setup::FOR_REDIS_REQUESTS,
         setup::FOR_DNS,
+        setup::DOCKER,
+        requests::PROGRAMS,
     ];
 
     fn measure(&self, testbed: &Testbed) -> Outcome<()> {
@@ -72,6 +74,10 @@ impl Benchmark for Options {
         values.extend(describe_one_core_each(&beside_peers, &loaded));
         let rounds = self.rounds.min(SHORT_ROUNDS_MAX);
         values.extend(measure_services(testbed, &meter, rounds)?);
+        // This comes last, because it raises the weight of the testbed's control group.
+        testbed.clear()?;
+        let tables = requests::measure(testbed, Self::TESTBED, Some(&wireguard_go), self.rounds)?;
+        values.push(("requests", tables));
         let numbers = [
             ("rounds", self.rounds),
             ("short_rounds", rounds),
