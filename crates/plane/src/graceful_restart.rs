@@ -53,9 +53,12 @@ struct StaleRoute {
     /// The neighbour from which the destination's own frames came.
     parent: Option<PeerName>,
     until: Instant,
-    /// Whether the route leads directly to a neighbour whose connection has ended. Only such a route delays the use of
-    /// a current one (hold-down).
+    /// Whether the route leads directly to a neighbour whose connection has ended. Such a route delays the use of any
+    /// current one (hold-down).
     is_direct_to_lost_peer: bool,
+    /// Whether the connection to its next hop has ended. Such a route delays a current one that takes the new
+    /// connection's sleeve, because that neighbour's threads may not know the destination yet.
+    is_via_lost_peer: bool,
     hold_down: Option<HoldDown>,
 }
 
@@ -136,6 +139,7 @@ impl GracefulRestart {
                 parent: before.parents.get(destination).copied(),
                 until: self.end_of_grace(now),
                 is_direct_to_lost_peer: is_direct && is_gone,
+                is_via_lost_peer: is_gone,
                 hold_down: None,
             };
             if is_direct || !self.changed.contains_key(destination) {
@@ -175,7 +179,10 @@ impl GracefulRestart {
             let hop = current.and_then(KernelNextHop::vxlan_address);
             route.is_direct_to_lost_peer &=
                 hop.and_then(|ip| self.current.neighbours.get(&ip)) != Some(destination);
-            if route.is_preferred_to(current, has_reconnected, now) {
+            let is_same_way = self.current.parents.get(destination) == Some(&route.next_hop.1);
+            let is_untested = has_reconnected && is_same_way && hop.is_none();
+            let delays = route.is_direct_to_lost_peer || route.is_via_lost_peer && is_untested;
+            if route.is_preferred_to(current, delays, has_reconnected, now) {
                 tables.next_hops.insert(*destination, route.map_entry);
             }
             // Keep the stale reverse-path parent only if there is no current route. The data-plane threads check
@@ -267,11 +274,12 @@ impl GracefulRestart {
 impl StaleRoute {
     /// Starts or ends the hold-down of the current route, and returns whether the stale one is used instead.
     ///
-    /// `has_reconnected` says whether the stale route's neighbour is connected again. The hold-down starts anew when
-    /// that changes.
+    /// There is a hold-down only if the stale route `delays` the current one. `has_reconnected` says whether its
+    /// neighbour is connected again. The hold-down starts anew when that changes.
     fn is_preferred_to(
         &mut self,
         current: Option<&KernelNextHop>,
+        delays: bool,
         has_reconnected: bool,
         now: Instant,
     ) -> bool {
@@ -279,7 +287,7 @@ impl StaleRoute {
         let Some(current) = current else {
             return true;
         };
-        if !self.is_direct_to_lost_peer || current.short_id() != self.map_entry.short_id() {
+        if !delays || current.short_id() != self.map_entry.short_id() {
             return false;
         }
         let until = match before.filter(|before| before.has_reconnected == has_reconnected) {
@@ -486,15 +494,16 @@ mod tests {
     }
 
     #[test]
-    fn a_reconnected_peer_keeps_its_old_route_during_the_hold_down() {
+    fn a_reconnected_peer_and_those_behind_it_keep_their_old_routes_during_the_hold_down() {
         let now = base();
         let mut graceful_restart = GracefulRestart::default();
         graceful_restart.update(both(10), NOBODY, now);
         graceful_restart.update(alone(10), NOBODY, now);
         let mut untried = both(10);
-        untried
-            .next_hops
-            .insert(OTHER, KernelNextHop::via_daemon(Some(20)));
+        for (peer, id) in [(OTHER, 20), (BEHIND, 30)] {
+            let hop = KernelNextHop::via_daemon(Some(id));
+            untried.next_hops.insert(peer, hop);
+        }
         assert_eq!(
             graceful_restart
                 .update(untried.clone(), NOBODY, now)
