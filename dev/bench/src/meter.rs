@@ -65,17 +65,16 @@ impl Meter {
         } else {
             vec![root.to_owned()]
         };
-        let (unit, usual) = if v1 {
-            (("cpuacct.usage", 1e9), ("cpu.shares", 1024))
+        let unit = if v1 {
+            ("cpuacct.usage", 1e9)
         } else {
-            (("cpu.stat", 1e6), ("cpu.weight", 100))
+            ("cpu.stat", 1e6)
         };
         for root in roots.iter().filter(|_| weight != 1) {
             let base = root.join(name);
-            // Only one kind of group has the file; without it every program is equal.
             let _ = fs::create_dir_all(&base);
             let _ = fs::write(root.join("cgroup.subtree_control"), "+cpu");
-            let _ = fs::write(base.join(usual.0), (usual.1 * weight).to_string());
+            set_weight(&base, weight);
         }
         Self {
             name: name.to_owned(),
@@ -108,6 +107,14 @@ impl Meter {
         }
         let options: Vec<&str> = options.iter().map(String::as_str).chain(["--"]).collect();
         in_front_of("sh", &options, command)
+    }
+
+    /// Gives the group of a namespace the weight that `weft.service` has beside containers.
+    pub(crate) fn weigh_as_service(&self, lane: &str, space: &str) {
+        for root in &self.roots {
+            let lane = root.join(&self.name).join(lane.replace(' ', "-"));
+            set_weight(&lane.join(space), WEIGHT_MAX);
+        }
     }
 
     /// The command, started so that it runs only while no path wants its core.
@@ -172,6 +179,14 @@ pub(crate) fn receive_on_core(host: &Host, core: u8) -> Outcome<()> {
     let script =
         format!("for q in /sys/class/net/eth*/queues/rx-0/rps_cpus; do echo {mask:x} > $q; done");
     host.namespace.try_run("sh", &["-c", &script]).map(drop)
+}
+
+/// Gives a group this many times the usual share of the processor.
+fn set_weight(group: &Path, weight: u64) {
+    // A group has at most one of these files, depending on the version. Without one, every program is equal.
+    for (file, usual) in [("cpu.shares", 1024), ("cpu.weight", 100)] {
+        let _ = fs::write(group.join(file), (usual * weight).to_string());
+    }
 }
 
 fn members(group: &Path) -> Vec<u32> {

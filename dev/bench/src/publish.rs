@@ -18,6 +18,7 @@ use clap::Args;
 use lab::dockerd::{Dockerd, PLUGIN_SOCKETS, remove_plugin_sockets};
 use lab::host::Host;
 use lab::polling::{Stopwatch, try_for};
+use lab::program::output;
 use lab::setup::{self, Program, program};
 use lab::testbed::Testbed;
 use lab::{Outcome, image};
@@ -25,6 +26,7 @@ use lab::{Outcome, image};
 use crate::figures::{Figure, figure, table};
 use crate::frame::{Benchmark, between, peer_program};
 use crate::machine;
+use crate::meter::{Meter, WEIGHT_MAX};
 
 /// The entry host's address on the client's link.
 const ENTRANCE: &str = "192.168.78.1";
@@ -183,7 +185,9 @@ impl Server {
         // All Engines of a machine share one directory of drivers.
         let mesh = host.namespace.name();
         let socket = format!("--plugin-mesh-socket={PLUGIN_SOCKETS}/{mesh}.sock");
-        host.launch(&["--plugin-socket=", &socket, first]);
+        let launch = host.launch_command(&["--plugin-socket=", &socket, first]);
+        let services = Meter::new(Options::TESTBED, WEIGHT_MAX);
+        output(&mut services.inside("services", mesh, &launch))?;
         run(
             &host,
             &format!("docker network create -d weft-{mesh} --ipam-driver weft-{mesh} shop"),

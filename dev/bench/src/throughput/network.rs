@@ -428,6 +428,14 @@ impl<'a> Network<'a> {
         self.meter
             .inside(self.variant.name(), self.host(host).name(), &pinned)
     }
+
+    /// Like [`Self::pinned`], with the CPU weight of `weft.service`.
+    pub(super) fn as_service(&self, host: usize, command: &Command) -> Command {
+        let command = self.pinned(host, command);
+        self.meter
+            .weigh_as_service(self.variant.name(), self.host(host).name());
+        command
+    }
 }
 
 /// The address of the container on a host.

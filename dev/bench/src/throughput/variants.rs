@@ -139,7 +139,7 @@ fn weft(network: &Network<'_>, weft: &Path) -> Outcome<()> {
             let table = ["add", "table", "bridge", "theirs"];
             network.host(host).namespace.try_run("nft", &table)?;
         }
-        output(&mut network.pinned(host, &launch))?;
+        output(&mut network.as_service(host, &launch))?;
     }
     for host in network.own_hosts() {
         let container = network.container(host).name();
