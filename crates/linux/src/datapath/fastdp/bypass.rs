@@ -17,7 +17,7 @@ use parking_lot::Mutex;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::bypass_check::{BypassBlocker, BypassCheck};
-use super::bypass_scope::{Addressing, Scope, Scopes};
+use super::bypass_scope::{Addressing, Inputs, Scope, Scopes};
 use super::hook;
 use super::object::{FastdpError, Table, failed, take, with_program};
 use super::values::{number, uptime};
@@ -185,8 +185,10 @@ impl BypassWorker {
     /// Repeats the checks, adds busy ports, removes idle ones and renews the leases.
     fn update(&mut self, busy: Vec<u32>) -> Result<(), BypassBlocker> {
         let now = uptime();
+        // The firewall comes first, because policy and flows are also the cause of a setting of the bridge.
+        let inputs = Inputs::read()?;
         let mut check = BypassCheck::run(self.port)?;
-        self.scopes.update(&check.bridge)?;
+        self.scopes.update(inputs, &check.bridge)?;
 
         let mut scope_of = |port| self.scopes.of(check.plain_port(port)?.group);
         let mut ended = Vec::new();

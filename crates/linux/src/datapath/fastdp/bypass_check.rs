@@ -13,8 +13,8 @@ pub(super) enum BypassBlocker {
     /// Firewall rules may apply to bridged frames.
     #[error("the firewall's {0} must see bridged traffic")]
     Firewall(String),
-    /// An interface has configuration that Weft did not set.
-    #[error("{0} has a packet capture, or settings or filters from another program")]
+    /// An interface does more than forward frames.
+    #[error("{0} has a packet capture, or a setting, queue or filter that applies to its frames")]
     Interface(String),
     /// The kernel lacks TCX, which the bypass needs.
     #[error("it requires Linux 6.6 or later")]

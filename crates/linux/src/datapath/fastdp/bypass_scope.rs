@@ -85,6 +85,8 @@ fn left_aligned(subnet: Cidr) -> (u128, u128) {
 pub(super) struct Scopes {
     addressing: Addressing,
     inputs: Option<Inputs>,
+    /// The bridge's interface index, which rules can name.
+    bridge: u32,
     /// The scope of each link group that has one.
     by_group: BTreeMap<u32, Scope>,
     /// Why some network has no scope for one of its IP versions.
@@ -93,15 +95,33 @@ pub(super) struct Scopes {
     retry_at: Option<Duration>,
 }
 
+/// What the scopes depend on.
 #[derive(PartialEq, Eq)]
-struct Inputs {
+pub(super) struct Inputs {
     /// It changes with every transaction of nftables.
     generation: u32,
-    bridge: u32,
     /// Whether `br_netfilter` passes bridged packets to the rules, for IPv4 and for IPv6.
     is_filtered: [bool; 2],
     /// The subnet of each link group, if the host isolates named networks.
     networks: Option<BTreeMap<u32, Ipv4Cidr>>,
+}
+
+impl Inputs {
+    /// Reads them, or fails if the firewall rules out every scope.
+    pub(super) fn read() -> Result<Self, BypassBlocker> {
+        let is_filtered = ["ip", "ip6"]
+            .map(|ip| read(&format!("sys/net/bridge/bridge-nf-call-{ip}tables")).trim() == "1");
+        let generation = Nftables::open()?.generation()?;
+        let tables = netlink::tables()?;
+        check_unreadable(&tables, is_filtered.contains(&true))?;
+
+        let isolates = tables.iter().any(|name| name == tables::NETWORK_PORTS.name);
+        Ok(Self {
+            generation,
+            is_filtered,
+            networks: isolates.then(isolation::undivided_networks),
+        })
+    }
 }
 
 impl Scopes {
@@ -128,28 +148,15 @@ impl Scopes {
     }
 
     /// Follows the host's present rules. After an error, no port may bypass the bridge.
-    pub(super) fn update(&mut self, bridge: &Link) -> Result<(), BypassBlocker> {
-        let is_filtered = ["ip", "ip6"]
-            .map(|ip| read(&format!("sys/net/bridge/bridge-nf-call-{ip}tables")).trim() == "1");
-        let mut client = Nftables::open()?;
-        let generation = client.generation()?;
-        let tables = netlink::tables()?;
-        check_unreadable(&tables, is_filtered.contains(&true))?;
-
-        let isolates = tables.iter().any(|name| name == tables::NETWORK_PORTS.name);
-        let inputs = Inputs {
-            generation,
-            bridge: bridge.index,
-            is_filtered,
-            networks: isolates.then(isolation::undivided_networks),
-        };
+    pub(super) fn update(&mut self, inputs: Inputs, bridge: &Link) -> io::Result<()> {
         let is_due = self.retry_at.is_some_and(|at| at <= uptime());
-        if is_due || self.inputs.as_ref() != Some(&inputs) {
-            let ruleset = Ruleset::new(client)?;
+        if is_due || self.bridge != bridge.index || self.inputs.as_ref() != Some(&inputs) {
+            let ruleset = Ruleset::new(Nftables::open()?)?;
             let before = std::mem::replace(self, Self::new(self.addressing));
             self.work_out(ruleset, bridge, &inputs);
             self.keep_translations(&before.by_group, inputs.is_filtered)?;
             self.inputs = Some(inputs);
+            self.bridge = bridge.index;
         }
         Ok(())
     }
