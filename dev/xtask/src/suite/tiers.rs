@@ -44,16 +44,36 @@ const QUICK_END_TO_END: &[&str] = &[
     "host::lab::the_tripwire_is_set_off_by_daemons_that_do_not_encrypt",
 ];
 
-/// The tests that take minutes, and that vary what another test in `.ci/run` does.
+/// How the names begin of the expensive tests that do not fit into the time of `.ci/run`.
 const LONG: &[&str] = &[
+    // Kubernetes. The Helm chart and the migration still run on a cluster.
     "kubernetes::cluster::a_plain_cluster_passes_its_scenarios",
+    "kubernetes::cluster::an_encrypted_cluster_passes_its_scenarios",
+    "kubernetes::cluster::policy::a_cluster_with_policies_passes_its_scenarios",
     "kubernetes::cluster::ipv6::an_ipv6_only_cluster_passes_its_scenarios",
     "kubernetes::cluster::ipv6::a_dual_stack_cluster_passes_its_scenarios",
-    "addresses::faults::daemons_killed_during_ten_thousand_allocations_lose_none_and_give_none_out_twice",
-    "docker::bridge::a_network_does_what_the_bridge_of_podman_does",
+    // Booted machines. One with firewalld and ufw still runs.
+    "booted_machine::a_machine_is_set_up_booted_upgraded_and_cleared_by_the_guides",
     "booted_machine::podman::podman_containers_and_the_names_on_the_host_survive_a_boot_and_a_restart",
     "booted_machine::weave_net::a_host_with_the_unit_of_weave_net_migrates_by_each_way_and_goes_back",
     "booted_machine::three_hosts::three_hosts_are_set_up_rekeyed_and_replaced_by_the_guides",
+    // The longer guides.
+    "docker::compose_guide::the_guide_works_on_three_hosts",
+    "docker::compose_tasks::",
+    "docker::guides::the_guides_to_",
+    "runtimes::containers::the_guide_to_podman_works",
+    "runtimes::nomad::the_guide_to_nomad_works",
+    // Further cases of what another test covers.
+    "addresses::faults::daemons_killed_during_ten_thousand_allocations_lose_none_and_give_none_out_twice",
+    "datapath::mtu::traffic_continues_when_the_path_mtu_shrinks_without_icmp",
+    "docker::bridge::a_network_does_what_the_bridge_of_podman_does",
+    "docker::compose_projects::rules_and_flows_know_services",
+    "docker::takeover::a_takeover_or_undo_killed_at_any_step",
+    "endpoints::cni::chaos::",
+    "security::passphrase_change::hosts_restart_and_crash_in_the_middle_of_a_change",
+    "security::passphrase_change::three_rounds_keep_connections",
+    "security::passphrase_ssh::an_expelled_host_gets_nothing",
+    "security::passphrase_ssh::an_interrupted_change_is_run_again",
 ];
 
 /// Crates that the quick tier does not compile.
@@ -169,7 +189,8 @@ impl Run<'_> {
         let test = self.test;
         let is_repeated = self.engine == Engine::System && engines(test).len() > 1;
         let is_computation = test.needs(Need::Time) && !test.needs(Need::Root);
-        is_repeated || is_computation || LONG.contains(&test.name.as_str())
+        let is_listed = LONG.iter().any(|start| test.name.starts_with(start));
+        is_repeated || is_computation || is_listed
     }
 
     /// Whether it needs a container runtime.
@@ -207,11 +228,11 @@ mod tests {
     #[test]
     fn the_lists_name_tests_that_exist_and_the_quick_tier_needs_at_most_docker() {
         let tests = catalogue::read(&lab::cargo::workspace_root()).unwrap();
-        for name in QUICK_END_TO_END.iter().chain(LONG) {
+        for name in QUICK_END_TO_END {
             let named = tests.iter().filter(|test| test.name == *name);
             assert_eq!(named.count(), 1, "{name}");
         }
-        for module in ENGINE_DEPENDENT {
+        for module in ENGINE_DEPENDENT.iter().chain(LONG) {
             assert!(
                 tests.iter().any(|test| test.name.starts_with(module)),
                 "{module}"
